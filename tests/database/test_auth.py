@@ -17,8 +17,8 @@ from ostraka.database.auth import AuthState
 from ostraka.database.digest import TrackedTable, digest_of
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.machine import Database
-from ostraka.database.tokens import Token, token_digest
-from ostraka.database.users import NOBODY, Caller, ReadAuth, Role, User
+from ostraka.database.tokens import token_digest
+from ostraka.database.users import NOBODY, Caller, ReadAuth, Role, Token, User
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.replay import Replay

@@ -55,8 +55,8 @@ from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.lease import next_attached_key
 from ostraka.database.mvcc import OPEN_END
 from ostraka.database.permissions import KeyRanges
-from ostraka.database.tokens import Token, Tokens
-from ostraka.database.users import Caller, Role, User
+from ostraka.database.tokens import Tokens
+from ostraka.database.users import Caller, Role, Token, User
 from ostraka.model.ids import ClusterTime, Index
 
 ROOT: Final = "root"

@@ -11,6 +11,7 @@ Rows: `ut` and the digest of a token's letters hold a `Token`. The letters thems
 from __future__ import annotations
 
 import heapq
+import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from hashlib import blake2b
@@ -19,6 +20,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database.digest import TrackedTable
+from ostraka.database.users import Token
 from ostraka.model.ids import SECOND, ClusterTime, Index
 
 MAX_TOKENS_PER_USER = 1000
@@ -28,25 +30,22 @@ MAX_HEAP_CHECKS = 1000
 """Maximum number of heap entries that one search for due tokens reads, at a microsecond each."""
 
 _PREFIX: Final = b"ut"
+_INDEX: Final = re.compile(r"[1-9][0-9]{0,19}")
 _encode: Final = msgspec.msgpack.Encoder().encode
-
-
-class Token(msgspec.Struct, array_like=True, gc=False):
-    """A token, as it is stored in the row `ut`."""
-
-    user: str
-    index: Index  # The log entry that created it.
-    ttl: int  # Seconds.
-    deadline: ClusterTime
-
-
 _decode: Callable[[bytes], Token] = msgspec.msgpack.Decoder(Token).decode
 
 
 @lru_cache(1024)  # Each request of a user has a token.
+def _parse(text: str) -> tuple[bytes, Index | None]:
+    """The digest of a token's letters, and the index after the dot; None if there is no valid index."""
+    letters, _, index = text.partition(".")
+    digest = blake2b(letters.encode(errors="replace"), digest_size=16).digest()
+    return digest, int(index) if _INDEX.fullmatch(index) else None
+
+
 def token_digest(text: str) -> bytes:
     """The digest of a token, or of its letters alone."""
-    return blake2b(text.partition(".")[0].encode(errors="replace"), digest_size=16).digest()
+    return _parse(text)[0]
 
 
 class Tokens:
@@ -63,8 +62,9 @@ class Tokens:
 
     def find(self, text: str) -> Token | None:
         """The token with this text, which is its letters, a dot, and the index of its log entry."""
-        token = self._by_digest.get(token_digest(text))
-        return token if token is not None and text.partition(".")[2] == str(token.index) else None
+        digest, index = _parse(text)
+        token = self._by_digest.get(digest)
+        return token if token is not None and token.index == index else None
 
     def create(self, digest: bytes, user: str, index: Index, ttl: int, now: ClusterTime) -> None:
         """Create a token. If the user has too many, remove the least recently renewed one."""

@@ -1,4 +1,4 @@
-"""The records of users and roles, and the user of a call. `auth` has their rules."""
+"""The records of users, roles and tokens, and the user of a call. `auth` and `tokens` have their rules."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database.commands import Permission
+from ostraka.model.ids import ClusterTime, Index
 
 
 class Caller(msgspec.Struct, frozen=True, array_like=True):
@@ -47,6 +48,15 @@ class Role(msgspec.Struct, frozen=True, array_like=True):
             return Role(self.name, ordered, self.in_keyspaces)
         others = {**dict(self.in_keyspaces), keyspace: ordered}
         return Role(self.name, self.permissions, tuple(sorted((name, own) for name, own in others.items() if own)))
+
+
+class Token(msgspec.Struct, array_like=True, gc=False):
+    """A token, as it is stored in the row `ut`."""
+
+    user: str
+    index: Index  # The log entry that created it.
+    ttl: int  # Seconds.
+    deadline: ClusterTime
 
 
 class ReadAuth(msgspec.Struct, frozen=True, gc=False):

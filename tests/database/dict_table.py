@@ -17,6 +17,10 @@ class DictTable:
 
     append = put
 
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+        self.put(copy, value)
+        self.append(key, value)
+
     def delete(self, key: bytes) -> None:
         self.rows.pop(key, None)
 

@@ -248,7 +248,8 @@ class Database:
         if (after := encode(self._state)) != before:
             self._tracked.put(STATE_KEY, after)
         moved, self._members_changed = self._members_changed, False
-        return Outcome(replies, self._changes, moved, self._notices)
+        changes, self._changes = self._changes, []  # Freeing them is faster while they are in the CPU's cache.
+        return Outcome(replies, changes, moved, self._notices)
 
     def read(self, query: Any, table: Table) -> Any:
         """Answer a query from the applied state: a `Range`, a read-only `Txn`, or one of the queries in `commands`.

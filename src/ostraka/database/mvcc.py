@@ -99,6 +99,12 @@ def change_id_of(row: bytes) -> bytes:
     return row[_CHANGE_ID:_LINKS]
 
 
+def find_copy(row: bytes) -> tuple[bytes, bool]:
+    """The key of the row `c` that this change has replaced, and False if it has deleted it: see `storage.deferred`."""
+    pair = decode_pair(row)
+    return b"c" + pair.key, pair.version != 0
+
+
 def next_header(previous: bytes | None, change_id: bytes) -> bytes:
     """The header of a new change, from the row of the key's previous change."""
     if previous is None:
@@ -161,8 +167,7 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
         table.delete(b"d" + key)
     change_id = encode_change_id(revision, sub)
     row = next_header(row, change_id) + _encode(new)
-    table.put(present, row)
-    table.append(b"h" + change_id, row)
+    table.append_with_copy(b"h" + change_id, present, row)
     return old, new
 
 

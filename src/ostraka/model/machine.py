@@ -29,6 +29,9 @@ class Table(TableView, Protocol):
     def append(self, key: bytes, value: bytes) -> None:
         """Put a row whose key never existed and was never read. Faster than `put`, above all with ascending keys."""
 
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+        """Append a row, and put the same value under the key `copy`. Faster than two calls if `copy` changes often."""
+
     def delete(self, key: bytes) -> None: ...
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ostraka.database.mvcc import COPIES
+from ostraka.database.mvcc import COPIES, find_copy
 from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
@@ -72,7 +72,9 @@ class Group(Driver):
     ) -> None:
         """`on_members_changed` is called after a change of the configuration or of an address."""
         cache_bytes = TABLE_CACHE_BYTES if group_id == DEFAULT_GROUP else KEYSPACE_CACHE_BYTES
-        self._new_table: Final = partial(host.store.table, cache_size=cache_bytes, copies=COPIES)
+        # In a sharded keyspace, the history does not grow only at its end, so copies can't be deferred.
+        finder = find_copy if group_id == DEFAULT_GROUP else None
+        self._new_table: Final = partial(host.store.table, cache_size=cache_bytes, copies=COPIES, find_copy=finder)
         super().__init__(host, group_id, self._new_table(descriptor.prefix(group_id)))
         self.engine: Engine  # Set by `begin`.
         self.machine: Machine = machine(self.table)
@@ -218,6 +220,7 @@ class Group(Driver):
     def pin(self) -> Pinned:
         """A snapshot of the applied state, for longer reads. The caller releases it."""
         self.commit_table()
+        self.table.commit_all()
         return self._host.store.pin(self._descriptor.prefix(self.id))
 
     def live_size(self) -> int:
@@ -285,6 +288,10 @@ class Group(Driver):
             self._uncommitted = 0
             self.table.put(APPLIED, _encode(self.meta))
             self.table.commit()
+        elif self.table.is_writing_deferred():
+            self.table.commit()
+        if self.table.is_writing_deferred():
+            self._host.commit_later(self)
 
     def on_flushed(self, index: Index) -> None:
         """Tell the engine that the table is durable up to this index."""

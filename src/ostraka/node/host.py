@@ -504,6 +504,7 @@ class Host:
     def flush(self, done: Callable[[], None]) -> None:
         """Make all tables durable as they are now; `done` is called unless that fails. Raises StorageError."""
         for driver in self._drivers.values():
+            driver.table.write_deferred_soon()  # This limits the history that a restart reads to find them.
             driver.commit_table()
         states = [(driver, driver.table, driver.applied) for driver in self._drivers.values()]
         for driver in self._drivers.values():
@@ -547,6 +548,9 @@ class Host:
                 return
         if len(self._drivers) > 1:
             self.attempt(self._shorten_log)
+        for driver in self._drivers.values():
+            if driver.table.is_writing_deferred():  # A scan or a restart has begun this, perhaps without later writes.
+                self.commit_later(driver)
         unflushed = sum(driver.unflushed_bytes for driver in self._drivers.values())
         behind = any(driver.flushed < driver.applied for driver in self._drivers.values())
         work = sum(driver.unflushed_time for driver in self._drivers.values())

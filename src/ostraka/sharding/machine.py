@@ -185,6 +185,9 @@ class TableSection:
     def append(self, key: bytes, value: bytes) -> None:
         self._table.append(self._prefix + key, value)
 
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+        self._table.append_with_copy(self._prefix + key, self._prefix + copy, value)
+
     def delete(self, key: bytes) -> None:
         self._table.delete(self._prefix + key)
 

@@ -10,10 +10,11 @@ from typing import Final
 import rocksdict
 
 from ostraka.errors import Corruption, DirectoryInUse, StorageError
+from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import LOCK
 from ostraka.storage.families import Families
 from ostraka.storage.rocks_store import RocksReader
-from ostraka.storage.table import Batch, Table
+from ostraka.storage.table import Batch, Copies, Table
 
 OPENING_ATTEMPTS: Final = 20
 """Maximum number of attempts to open a store. An attempt fails if the member replaces files meanwhile."""
@@ -39,9 +40,13 @@ class ReadOnlyStore(RocksReader):
                     raise StorageError(f"the table in {path} can't be opened: {error}") from error
         super().__init__(path, families)
 
-    def table(self, prefix: bytes) -> Table:
-        """The table of the keys that begin with `prefix`. It can only be read."""
-        return Table(self, prefix, 0)
+    def table(self, prefix: bytes, copies: Copies | None = None, find_copy: FindCopy | None = None) -> Table:
+        """The table of the keys that begin with `prefix`. It can only be read. See `Store.table`."""
+        return Table(self, prefix, 0, copies, find_copy)
+
+    def allows_deferral(self) -> bool:
+        """Only a store that writes defers copies."""
+        return False
 
     def reference(self, key: bytes) -> bytes | None:
         """Only a store that writes has new references."""

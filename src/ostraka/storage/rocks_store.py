@@ -15,14 +15,18 @@ import rocksdict
 
 from ostraka.errors import StorageError
 from ostraka.storage.damage import opening_error, require_undamaged, storage_error
+from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.families import Families
 from ostraka.storage.rocks import MEMTABLE_BYTES, Compacted, Compactor, Flushed, require_known_format, tuned
 from ostraka.storage.table import MARK_BYTES, Batch, Copies, Pair, Pinned, Table, successor, without_prefix
 
 FORMAT = 2
-NEWEST_FORMAT = 4
-"""The format after `RocksStore.use_newest_format`. Format 3 has references, but no column family for the history."""
+"""The format of a new store. Format 3 adds references."""
+HISTORY_FORMAT: Final = 4
+"""The first format with a column family for the history."""
+NEWEST_FORMAT = 5
+"""The format after `RocksStore.use_newest_format`. It adds deferred copies."""
 
 _FORMAT_KEY: Final = b"\x00format"
 _MARK_KEY: Final = b"\x00mark"
@@ -117,27 +121,33 @@ class RocksStore(RocksReader):
         except Exception as error:
             raise opening_error(path, error) from error
         super().__init__(path, families)
-        if families.history is not None:
-            self._write_format()  # The last process may have ended before it could flush this row.
-        elif self.read(_FORMAT_KEY) is None:
-            self.write({_FORMAT_KEY: b"%d" % FORMAT}, {})
+        self._format = int(self.read(_FORMAT_KEY) or 0)
+        if families.history is not None and self._format < HISTORY_FORMAT:
+            self._write_format(HISTORY_FORMAT)  # The last process has ended before it could flush the new format.
+        elif not self._format:
+            self._write_format(FORMAT)
             self._flush_db()
         self._flusher: Final = ThreadPoolExecutor(1, "ostraka-flush")
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
 
-    def table(self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None) -> Table:
-        return Table(self, prefix, cache_size, copies)
+    def table(
+        self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None
+    ) -> Table:
+        return Table(self, prefix, cache_size, copies, find_copy)
 
     def use_newest_format(self) -> None:
-        if self._families.history is not None:
+        if self._format == NEWEST_FORMAT:
             return
         try:
-            has_begun = self._families.begin_history()
+            has_history = self._families.history is not None or self._families.begin_history()
         except Exception as error:
             raise self._failure(error) from error
-        if has_begun:
-            self._write_format()
+        if has_history:
+            self._write_format(NEWEST_FORMAT)
             self._flusher.submit(self._flush_db)  # Earlier versions need this row to explain their error.
+
+    def allows_deferral(self) -> bool:
+        return self._format == NEWEST_FORMAT
 
     def reference(self, key: bytes) -> bytes | None:
         if self._families.history is None:
@@ -204,8 +214,9 @@ class RocksStore(RocksReader):
         except Exception as error:
             raise self._failure(error) from error
 
-    def _write_format(self) -> None:
-        self.write({_FORMAT_KEY: b"%d" % NEWEST_FORMAT}, {})
+    def _write_format(self, number: int) -> None:
+        self.write({_FORMAT_KEY: b"%d" % number}, {})
+        self._format = number
 
     def _flush(self, done: Flushed) -> None:
         failure: StorageError | None = None

@@ -9,7 +9,7 @@ Blocks with a wrong checksum are never served: see `storage.damage`.
 
 A table may have rows that are copies of other rows (`Copies`). For a large copy, only a reference is stored: the
 store's mark, and the key of the original row. The mark is random, so no client can write a value that looks like a
-reference.
+reference. Small copies may be written later than their original rows: see `storage.deferred`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, Protocol
 
+from ostraka.storage.deferred import FIRST_ORIGINAL, ROW_OVERHEAD_BYTES, DeferredRows, FindCopy
 from ostraka.storage.disk import Post
 from ostraka.storage.rocks import Compacted, Flushed
 
@@ -57,14 +58,19 @@ class Pinned(Protocol):
 class Store(Protocol):
     """All tables of a process. A prefix may not begin with another prefix, with a zero byte, or with 0xff."""
 
-    def table(self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None) -> Table:
+    def table(
+        self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None
+    ) -> Table:
         """The table of the keys that begin with `prefix`. Its keys are without the prefix.
 
         `cache_size` is in bytes. With a cache, all writes to the prefix must go through this table.
+
+        With `find_copy`, the table may defer copies. Then the keys of the original rows must ascend, and each change of
+        a copy must have an original row. If a table is opened again without `find_copy`, it may show outdated copies.
         """
 
     def use_newest_format(self) -> None:
-        """From now on, store large copies of rows as references, and the history in its own files.
+        """From now on, store large copies of rows as references and the history in its own files, and defer copies.
 
         Afterwards, earlier versions of Ostraka can't open the store. A call during a flush changes nothing, so repeat
         it later. Raises StorageError if disk space or file descriptors are missing. RocksDB may then have done half of
@@ -75,7 +81,7 @@ class Store(Protocol):
         """Make all earlier commits durable."""
 
     def pin(self, prefix: bytes) -> Pinned:
-        """A snapshot of the committed rows with this prefix."""
+        """A snapshot of the committed rows with this prefix. If copies are deferred, call `Table.commit_all` first."""
 
     def drop(self, prefix: bytes) -> None:
         """Delete all committed rows with this prefix, as one commit."""
@@ -118,6 +124,9 @@ class Backing(Protocol):
     def min_referred_bytes(self) -> int:
         """Minimum size in bytes of a row whose copy is stored as a reference."""
 
+    def allows_deferral(self) -> bool:
+        """True if tables may defer copies."""
+
     def reference(self, key: bytes) -> bytes | None:
         """The reference to the row with this key; None if references are not allowed yet."""
 
@@ -125,7 +134,14 @@ class Backing(Protocol):
 class Table:
     """An ordered map from bytes to bytes, under one prefix of a store. Raises Corruption, StorageError."""
 
-    def __init__(self, backing: Backing, prefix: bytes, cache_size: int, copies: Copies | None = None) -> None:
+    def __init__(
+        self,
+        backing: Backing,
+        prefix: bytes,
+        cache_size: int,
+        copies: Copies | None = None,
+        find_copy: FindCopy | None = None,
+    ) -> None:
         """Only a store calls this. Use `Store.table` to get a table."""
         self._prefix: Final = prefix
         self._cache_size: Final = cache_size
@@ -143,9 +159,16 @@ class Table:
         self._large_bytes: Final = UNLIMITED if copies is None else backing.min_referred_bytes
         self._large: list[bytes] = []  # The keys of large pending rows, which may be copies or originals.
         self._appended: Batch = {}  # The rows that were appended since the last scan or commit.
+        self._deferred: Final = DeferredRows()  # These rows are neither pending nor cached.
+        self._allows_deferral: Final = None if find_copy is None else backing.allows_deferral
+        self._first_original: bytes | None = None  # The stored value of the row `FIRST_ORIGINAL`.
+        if find_copy is not None:
+            self._restore_deferred(find_copy)
 
     def get(self, key: bytes) -> bytes | None:
         key = self._prefix + key
+        if (value := self._deferred.rows.get(key)) is not None:
+            return value
         value = self._hot.get(key, _NOT_CACHED)
         if value is _NOT_CACHED:
             value = self._pending.get(key, _NOT_CACHED)
@@ -162,7 +185,7 @@ class Table:
         key = self._prefix + key
         if key in self._pending:
             return self._pending[key]
-        value = self._appended.get(key)
+        value = self._deferred.rows.get(key, self._appended.get(key))
         return self._read(key) if value is None else value
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -181,8 +204,48 @@ class Table:
             self._large.append(key)
         self._appended[key] = value
 
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+        """Append an original row, and put its copy. The copy is deferred if it replaces a small, cached row."""
+        self.append(key, value)
+        if len(value) >= self._large_bytes or not self._defer(self._prefix + copy, value, key):
+            self.put(copy, value)
+
+    def _defer(self, key: bytes, value: bytes, original: bytes) -> bool:
+        """Defer this copy if possible. Returns False if it must be written with the next commit."""
+        deferred = self._deferred
+        if deferred.replace(key, value):
+            return True
+        before = self._hot.get(key)
+        # `count` needs all keys in the store. And a stored reference must not stay, because its row may be deleted.
+        if before is None or len(before) >= self._large_bytes or key in self._pending:
+            return False
+        if self._allows_deferral is None or deferred.is_writing() or not self._allows_deferral():
+            return False
+        del self._hot[key]
+        self._hot_size -= len(key) + len(before) + ROW_OVERHEAD_BYTES
+        self._warm.pop(key, None)
+        deferred.add(key, value, original)
+        return True
+
+    def _restore_deferred(self, find_copy: FindCopy) -> None:
+        """Find the copies that may have been deferred at the last commit."""
+        assert self._copies is not None, "only a table with copies defers them"
+        first = self._first_original = self.peek(FIRST_ORIGINAL)
+        if first is None:
+            return
+        newest: Batch = {}
+        for _, row in self.scan(first, successor(self._copies[1])):
+            key, exists = find_copy(row)
+            newest[key] = row if exists and len(row) < self._large_bytes else None
+        for key, copy in newest.items():
+            if copy is not None:
+                self._deferred.add(self._prefix + key, copy, first)
+        self._deferred.begin_writing()
+
     def _write_later(self, key: bytes, value: bytes | None) -> None:
         self._pending[key] = value
+        if self._deferred.rows:
+            self._deferred.rows.pop(key, None)
         before = self._hot.get(key, _NOT_CACHED)
         if before is not _NOT_CACHED:
             self._remember(key, value, before)
@@ -192,7 +255,7 @@ class Table:
     def _remember(self, key: bytes, value: bytes | None, before: bytes | None) -> None:
         """Cache a row. `before`: its cached value in `_hot`, or `_NOT_CACHED`."""
         if before is _NOT_CACHED:
-            self._hot_size += len(key) + 200  # The key, and the overhead of Python objects.
+            self._hot_size += len(key) + ROW_OVERHEAD_BYTES
         elif before is not None:
             self._hot_size -= len(before)
         self._hot_size += 0 if value is None else len(value)
@@ -208,12 +271,18 @@ class Table:
         first = self._prefix + start
         last = successor(self._prefix) if stop is None else self._prefix + stop
         rows = self._items(first, last, reverse)
-        pending = self._pending_between(first, last)
-        if pending:
-            if reverse:
-                pending.reverse()
-            rows = _merge(rows, pending, reverse)
+        for newer in (self._deferred_between(first, last), self._pending_between(first, last)):
+            if newer:
+                if reverse:
+                    newer.reverse()
+                rows = _merge(rows, newer, reverse)
         return without_prefix(len(self._prefix), rows)
+
+    def _deferred_between(self, first: bytes, last: bytes) -> list[tuple[bytes, bytes | None]]:
+        if not self._deferred.rows or self._copies is None:
+            return []
+        copies = self._prefix + self._copies[0]
+        return self._deferred.between(first, last) if copies < last and first < successor(copies) else []
 
     def pending_rows(self) -> int:
         """Number of rows that the next `commit` writes."""
@@ -236,12 +305,34 @@ class Table:
         return count, last[len(self._prefix) :]
 
     def commit(self) -> None:
-        """Apply the pending writes atomically."""
+        """Apply the pending writes atomically. If the writing of deferred copies has begun, write some of them."""
+        deferred = self._deferred
+        for key, row in deferred.take():
+            self._pending[key] = row
+            self._remember(key, row, _NOT_CACHED)
+        first = deferred.first_original if deferred.rows else None
+        if first != self._first_original:
+            self._pending[self._prefix + FIRST_ORIGINAL] = self._first_original = first
         if self._pending or self._appended:
             if self._large:
                 self._replace_copies()
             self._write(self._pending, self._appended)
             self._pending, self._sorted, self._appended = {}, [], {}
+
+    def commit_all(self) -> None:
+        """Apply the pending writes atomically, and write all deferred copies."""
+        self.write_deferred_soon()
+        self.commit()
+        while self.is_writing_deferred():
+            self.commit()
+
+    def write_deferred_soon(self) -> None:
+        """Let the next commits write the copies that are deferred now."""
+        self._deferred.begin_writing()
+
+    def is_writing_deferred(self) -> bool:
+        """True if deferred copies wait for the next commits."""
+        return self._deferred.is_writing()
 
     def _replace_copies(self) -> None:
         """Replace large pending copies with references to their original rows."""
@@ -291,11 +382,16 @@ class MemoryStore:
         self._lost = 0  # Number of the last flush that a crash interrupted.
         self.min_referred_bytes: Final = 50  # Small, so that simulations have references.
 
-    def table(self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None) -> Table:
-        return Table(self, prefix, cache_size, copies)
+    def table(
+        self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None
+    ) -> Table:
+        return Table(self, prefix, cache_size, copies, find_copy)
 
     def use_newest_format(self) -> None:
-        """Do nothing, because this store always has references, and has no files."""
+        """Do nothing, because this store always has references and deferred copies, and has no files."""
+
+    def allows_deferral(self) -> bool:
+        return True
 
     def reference(self, key: bytes) -> bytes | None:
         return _MEMORY_MARK + key

@@ -1,0 +1,81 @@
+"""Deferred copies: if a key changes many times, its present row is written to the store only once.
+
+Each change of a key appends an original row to the history, and replaces the copy of that row (`table.Copies`). The
+store needs much more time for the copy, because it belongs to a random place. So a table keeps new copies in memory,
+and later writes them in the order of their keys, some with each commit.
+
+The original rows are always committed at once. While copies are deferred, the row `FIRST_ORIGINAL` names the first of
+their original rows. So a table that is opened again finds the missing copies in the history from there on.
+
+Evidence: tests/storage/test_deferred.py; docs/decisions/0019-present-rows-are-written-later.md.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import Final
+
+FIRST_ORIGINAL: Final = b"\0deferred"
+"""Key of the row whose value is the key of an original row. The store has the copies of all earlier ones."""
+
+MAX_DEFERRED_BYTES = 8 << 20
+"""Size of the deferred rows in memory, in bytes, above which they are written."""
+
+ROWS_PER_COMMIT = 500
+"""Maximum number of deferred rows that a commit writes. They take less than a millisecond."""
+
+ROW_OVERHEAD_BYTES: Final = 200
+"""Memory in bytes that a row takes besides its key and value."""
+
+FindCopy = Callable[[bytes], tuple[bytes, bool]]
+"""Gets an original row. Returns the key of its copy, and False if its change has deleted this copy instead."""
+
+
+class DeferredRows:
+    """Rows that replace older rows in the store, and are not written yet. They are collected, and then written."""
+
+    def __init__(self) -> None:
+        self.rows: Final[dict[bytes, bytes]] = {}
+        self.first_original = b""  # The key of the first original row since `rows` was empty.
+        self._size = 0  # Approximate size of `rows` in bytes.
+        self._unwritten: list[bytes] = []  # The keys to write, in order. Empty while rows are collected.
+
+    def is_writing(self) -> bool:
+        """True from `begin_writing` until `take` has returned all rows. No key may be added meanwhile."""
+        return bool(self._unwritten)
+
+    def add(self, key: bytes, row: bytes, original: bytes) -> None:
+        """Add the row of another key. `original`: the key of its original row."""
+        if not self.rows:
+            self.first_original, self._size = original, 0
+        self.rows[key] = row
+        self._size += len(key) + len(row) + ROW_OVERHEAD_BYTES
+
+    def replace(self, key: bytes, row: bytes) -> bool:
+        """Replace the row of this key. Returns False, and changes nothing, if the key has no deferred row."""
+        before = self.rows.get(key)
+        if before is None:
+            return False
+        self.rows[key] = row
+        self._size += len(row) - len(before)
+        return True
+
+    def begin_writing(self) -> None:
+        """Stop collecting rows, so that the next calls of `take` return them."""
+        if not self._unwritten:
+            self._unwritten = sorted(self.rows)
+
+    def take(self) -> list[tuple[bytes, bytes]]:
+        """Remove and return the rows that the next commit writes."""
+        if self._size > MAX_DEFERRED_BYTES:
+            self.begin_writing()
+        keys, rows = self._unwritten[:ROWS_PER_COMMIT], self.rows
+        del self._unwritten[:ROWS_PER_COMMIT]
+        return [(key, rows.pop(key)) for key in keys if key in rows]
+
+    def between(self, first: bytes, last: bytes) -> list[tuple[bytes, bytes | None]]:
+        """The rows with first ≤ key < last, in order. This begins the writing, so that later scans find fewer rows."""
+        self.begin_writing()
+        keys, rows = self._unwritten, self.rows
+        return [(key, rows[key]) for key in keys[bisect_left(keys, first) : bisect_left(keys, last)] if key in rows]

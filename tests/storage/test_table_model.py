@@ -11,8 +11,9 @@ from queue import SimpleQueue
 import pytest
 
 from ostraka.node.state_location import Descriptor
+from ostraka.storage.deferred import FIRST_ORIGINAL
 from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Pinned, Table
+from ostraka.storage.table import Pinned, Store, Table
 from tests.storage.test_table import LOOPS, Loop, compact, flush
 
 Rows = dict[bytes, bytes]
@@ -39,9 +40,12 @@ class Compared:
 
     def open(self) -> None:
         loop: Loop = SimpleQueue()
-        self.store = RocksStore(self.path, loop.put, memtable=self.chance.choice([64 << 10, 64 << 20]))
+        self.store = self.open_store(loop)
         LOOPS[self.store] = loop
         self.tables = {prefix: self.table(prefix) for prefix in PREFIXES}
+
+    def open_store(self, loop: Loop) -> Store:
+        return RocksStore(self.path, loop.put, memtable=self.chance.choice([64 << 10, 64 << 20]))
 
     def table(self, prefix: bytes) -> Table:
         return self.store.table(prefix, self.chance.choice([0, 5000]), None if prefix == b"d" else COPIES)
@@ -146,10 +150,15 @@ class Compared:
         self.release(prefix)
         self.store.close()
         self.open()
-        found = {prefix: dict(self.tables[prefix].scan(b"", None)) for prefix in PREFIXES}
+        found = {prefix: rows_of(self.tables[prefix]) for prefix in PREFIXES}
         assert found in self.commits
         self.rows = {prefix: dict(rows) for prefix, rows in found.items()}
         self.commits = [found]
+
+
+def rows_of(table: Table) -> Rows:
+    """All rows, without the one that exists while copies are deferred."""
+    return {key: value for key, value in table.scan(b"", None) if key != FIRST_ORIGINAL}
 
 
 def between(rows: Rows, start: bytes, stop: bytes | None, reverse: bool = False) -> list[tuple[bytes, bytes]]:

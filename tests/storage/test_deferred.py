@@ -1,0 +1,415 @@
+"""Deferred copies: a key that changes often is written to the store once, and readers see no difference."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from queue import SimpleQueue
+
+import pytest
+
+from ostraka.storage import deferred, rocks_store
+from ostraka.storage.deferred import FIRST_ORIGINAL
+from ostraka.storage.read_only import ReadOnlyStore
+from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table import Batch, MemoryStore, Store, Table
+from tests.storage.test_table import LOOPS, Loop, P, flush
+from tests.storage.test_table_model import COPIES, PREFIXES, SEEDS, Compared, Rows, between, rows_of
+
+CACHE_BYTES = 1 << 20
+KEYS = [b"c%d" % number for number in range(7)]
+
+
+def find_copy(row: bytes) -> tuple[bytes, bool]:
+    """In these tests, the row of a put is `key=value`, and the row of a deletion is only the key."""
+    key, separator, _ = row.partition(b"=")
+    return key, bool(separator)
+
+
+class History:
+    """A table with a history, and the rows that it must show. Like the database, it reads a key before each change."""
+
+    def __init__(self, path: Path | None) -> None:
+        """`path` None: the store is in memory."""
+        self.path, self.revision = path, 0
+        self.loop: Loop = SimpleQueue()
+        self.rows: Rows = {}
+        self.store: MemoryStore | RocksStore = MemoryStore(self.loop.put)
+        self.open()
+
+    def open(self) -> None:
+        if self.path is not None:
+            self.store = RocksStore(self.path, self.loop.put)
+        LOOPS[self.store] = self.loop
+        self.table = self.store.table(P, CACHE_BYTES, COPIES, find_copy)
+
+    def reopen(self) -> None:
+        """Keep the last commit, and lose all that is only in the table's memory."""
+        flush(self.store)
+        self.store.close()
+        self.open()
+
+    def put(self, key: bytes, value: bytes, reads: bool = True) -> None:
+        if reads:
+            self.table.get(key)
+        original, row = self.next_original(), key + b"=" + value
+        self.table.append_with_copy(original, key, row)
+        self.rows |= {original: row, key: row}
+
+    def delete(self, key: bytes) -> None:
+        original = self.next_original()
+        self.table.delete(key)
+        self.table.append(original, key)
+        self.rows[original] = key
+        del self.rows[key]
+
+    def next_original(self) -> bytes:
+        self.revision += 1
+        return b"h%08d" % self.revision
+
+    def change(self, keys: list[bytes], value: bytes) -> None:
+        """Put this value for all keys, and commit."""
+        for key in keys:
+            self.put(key, value)
+        self.table.commit()
+
+    def defer(self, keys: list[bytes]) -> None:
+        """Store the value `old` for these keys, and defer the value `new`."""
+        self.change(keys, b"old")
+        self.table.commit_all()
+        self.change(keys, b"new")
+        assert self.outdated() == keys
+
+    def outdated(self) -> list[bytes]:
+        """The keys whose copy in the store differs from their newest row."""
+        return [key for key in KEYS if self.store.read(P + key) != self.rows.get(key)]
+
+    def has_extra_row(self) -> bool:
+        return self.store.read(P + FIRST_ORIGINAL) is not None
+
+    def check(self) -> None:
+        assert [self.table.peek(key) for key in KEYS] == [self.rows.get(key) for key in KEYS]
+        assert [self.table.get(key) for key in KEYS] == [self.rows.get(key) for key in KEYS]
+        assert rows_of(self.table) == self.rows
+
+
+def unneeded_originals(rows: Rows) -> list[bytes]:
+    """The rows of the history that a compaction of all revisions removes."""
+    originals = sorted(key for key in rows if key.startswith(b"h"))
+    last = {find_copy(rows[key])[0]: key for key in originals}
+    needed = {original for key, original in last.items() if key in rows}
+    return [key for key in originals if key not in needed]
+
+
+@pytest.fixture(params=["rocksdb", "memory"])
+def history(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[History]:
+    made = History(tmp_path if request.param == "rocksdb" else None)
+    made.store.use_newest_format()
+    yield made
+    made.store.close()
+    LOOPS.clear()
+
+
+def test_a_key_is_written_once_for_many_changes(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
+    written: list[bytes] = []
+    write = history.store.write
+
+    def record(batch: Batch, appended: Batch) -> None:
+        written.extend([*batch, *appended])
+        write(batch, appended)
+
+    monkeypatch.setattr(history.store, "write", record)
+    history.table = history.store.table(P, CACHE_BYTES, COPIES, find_copy)
+    history.change([b"c1"], b"first")
+    written.clear()
+    for number in range(50):
+        history.change([b"c1"], b"%d" % number)
+    assert P + b"c1" not in written and history.has_extra_row()
+    history.table.commit_all()
+    assert written.count(P + b"c1") == 1 and history.outdated() == [] and not history.has_extra_row()
+
+
+def test_a_copy_that_was_not_read_is_written_at_once(history: History) -> None:
+    history.change([b"c1"], b"old")
+    history.reopen()
+    history.put(b"c1", b"new", reads=False)
+    history.table.commit()
+    assert history.outdated() == [] and not history.has_extra_row()
+
+
+@pytest.mark.parametrize(("cache_size", "finder"), [(0, find_copy), (CACHE_BYTES, None)], ids=["cache", "find_copy"])
+def test_deferral_needs_a_cache_and_find_copy(history: History, cache_size: int, finder) -> None:
+    history.table = history.store.table(P, cache_size, COPIES, finder)
+    for value in (b"1", b"2", b"3"):
+        history.change([b"c1"], value)
+        assert history.outdated() == [] and not history.has_extra_row()
+
+
+def test_a_copy_is_deferred_only_if_the_old_and_the_new_row_are_small(history: History) -> None:
+    """The stored copy of a large row refers to its original, which a compaction may remove after the next change."""
+    large = bytes(history.store.min_referred_bytes - len(b"c1="))
+    history.defer([b"c1"])
+    for value, is_deferred in ((large[1:], True), (b"", True), (large, False), (large, False), (b"", False)):
+        history.change([b"c1"], value)
+        assert history.outdated() == ([b"c1"] if is_deferred else [])
+    history.reopen()
+    history.check()
+
+
+def test_reads_show_deferred_copies(history: History) -> None:
+    history.defer(KEYS)
+    history.delete(b"c2")
+    history.put(b"c3", b"pending")
+    assert history.table.count(b"c", b"d", 100) == (len(KEYS) - 1, b"d")
+    for start, stop in ((b"c", None), (b"c1", b"c4"), (b"a", b"c1"), (b"c6", b"h"), (b"c4", b"c4")):
+        for reverse in (False, True):
+            assert list(history.table.scan(start, stop, reverse)) == between(history.rows, start, stop, reverse)
+    history.check()
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_scan_shows_the_rows_at_the_time_of_its_call(history: History, reverse: bool) -> None:
+    history.defer(KEYS)
+    scan, expected = history.table.scan(b"c", b"d", reverse), between(history.rows, b"c", b"d", reverse)
+    history.delete(b"c2")
+    history.change([b"c0", b"c6"], b"later")
+    history.table.commit_all()
+    assert list(scan) == expected
+
+
+@pytest.mark.parametrize("cause", ["size", "scan", "request", "reopening"])
+def test_each_commit_writes_some_deferred_copies(history: History, cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 2)
+    history.defer(KEYS)
+    assert not history.table.is_writing_deferred()
+    match cause:
+        case "size":
+            monkeypatch.setattr(deferred, "MAX_DEFERRED_BYTES", 10)
+            history.change(KEYS, b"newer")
+            monkeypatch.setattr(deferred, "MAX_DEFERRED_BYTES", 1 << 20)
+        case "scan":
+            list(history.table.scan(b"c3", b"c4"))
+        case "request":
+            history.table.write_deferred_soon()
+        case "reopening":
+            history.reopen()
+    left = len(history.outdated())
+    assert left >= len(KEYS) - 2
+    while left:
+        assert history.table.is_writing_deferred() and history.has_extra_row()
+        history.table.commit()
+        left = max(0, left - 2)
+        assert len(history.outdated()) == left
+    assert not history.table.is_writing_deferred() and not history.has_extra_row()
+
+
+def test_other_reads_do_not_begin_the_writing(history: History) -> None:
+    history.defer(KEYS)
+    history.table.get(b"c1")
+    list(history.table.scan(b"a", b"c"))
+    list(history.table.scan(b"d", None))
+    history.table.commit()
+    assert history.outdated() == KEYS and not history.table.is_writing_deferred()
+
+
+def test_commit_all_writes_all_copies(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 1)
+    history.defer(KEYS)
+    history.table.write_deferred_soon()
+    history.change([b"c5"], b"newer")
+    history.put(b"c6", b"pending")
+    history.table.commit_all()
+    pinned = history.store.pin(P)
+    assert dict(pinned.scan(b"", None)) == history.rows and not history.table.is_writing_deferred()
+    pinned.release()
+
+
+def test_reopening_finds_changed_deleted_and_recreated_keys(history: History) -> None:
+    history.defer(KEYS)
+    history.delete(b"c1")
+    history.delete(b"c2")
+    history.change([b"c3"], bytes(history.store.min_referred_bytes))
+    history.change([b"c2", b"c4"], b"again")
+    for _ in range(2):
+        history.reopen()
+        assert history.table.count(b"c", b"d", 100) == (len(KEYS) - 1, b"d")
+        history.check()
+    history.table.commit_all()
+    assert history.outdated() == []
+
+
+def test_reopening_does_not_defer_a_large_row(history: History) -> None:
+    history.defer(KEYS)
+    history.change([b"c1"], bytes(history.store.min_referred_bytes))
+    history.reopen()
+    history.put(b"c1", b"small")
+    assert history.table.pending_rows() == 2, "the next commit writes the original, and replaces the reference"
+
+
+def test_reopening_loses_uncommitted_changes(history: History) -> None:
+    history.defer(KEYS)
+    committed = dict(history.rows)
+    history.put(b"c1", b"lost")
+    history.delete(b"c2")
+    history.reopen()
+    assert rows_of(history.table) == committed
+
+
+def test_reopening_finds_the_copies_after_a_compaction(history: History) -> None:
+    """The compaction removes the first deferred change, a deletion, and a large row that a copy has referred to."""
+    history.defer(KEYS)
+    history.change([b"c2"], bytes(history.store.min_referred_bytes))
+    history.delete(b"c1")
+    history.change([b"c0", b"c2"], b"newer")
+    for key in unneeded_originals(history.rows):
+        history.table.delete(key)
+        del history.rows[key]
+    history.table.commit()
+    history.reopen()
+    history.check()
+
+
+@pytest.mark.parametrize("commits", [1, 3, 7])
+def test_changes_during_the_writing_survive(history: History, commits: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 1)
+    history.defer(KEYS)
+    history.table.write_deferred_soon()
+    history.table.commit()
+    history.put(b"c0", b"newer")
+    history.put(b"c5", b"newer")
+    history.delete(b"c6")
+    for _ in range(commits):
+        history.table.commit()
+    history.reopen()
+    history.check()
+
+
+def test_a_read_only_store_finds_deferred_copies(tmp_path: Path) -> None:
+    history = History(tmp_path)
+    with closing(history.store):
+        history.store.use_newest_format()
+        history.defer(KEYS)
+        history.delete(b"c1")
+        history.table.commit()
+        flush(history.store)
+        with closing(ReadOnlyStore(tmp_path)) as reader:
+            assert reader.table(P).get(b"c0") == b"c0=old"
+            history.table = reader.table(P, COPIES, find_copy)
+            history.check()
+
+
+@pytest.mark.parametrize("number", [2, 4])
+def test_only_format_5_defers_copies(tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    history = History(tmp_path)
+    if number == 4:
+        with monkeypatch.context() as older:
+            older.setattr(rocks_store, "NEWEST_FORMAT", 4)
+            history.store.use_newest_format()
+    history.reopen()
+    with closing(history.store):
+        for value in (b"1", b"2", b"3"):
+            history.change(KEYS, value)
+            assert history.outdated() == [] and not history.has_extra_row()
+        assert history.store.read(b"\0format") == b"%d" % number
+        history.store.use_newest_format()
+        assert history.store.read(b"\0format") == b"5"
+        history.defer(KEYS)
+
+
+class Deferring(Compared):
+    """A store whose tables defer copies, and the rows that they must show."""
+
+    def table(self, prefix: bytes) -> Table:
+        return self.store.table(prefix, self.chance.choice([1500, CACHE_BYTES, CACHE_BYTES]), COPIES, find_copy)
+
+    def key(self) -> bytes:
+        return self.chance.choice([*KEYS, b"a", b"c", b"d", b"h", b"h%08d" % self.revision, b"z"])
+
+    def change(self, prefix: bytes) -> None:
+        """Put or delete a key, and add the change to the history."""
+        self.revision += 1
+        table, rows = self.tables[prefix], self.rows[prefix]
+        key, original = self.chance.choice(KEYS), b"h%08d" % self.revision
+        if self.chance.random() < 0.9:
+            assert table.get(key) == rows.get(key)
+        if key in rows and self.chance.random() < 0.15:
+            table.delete(key)
+            table.append(original, key)
+            rows[original] = key
+            del rows[key]
+        else:
+            size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(2, 20)
+            rows[original] = rows[key] = key + b"=" + self.chance.randbytes(size)
+            table.append_with_copy(original, key, rows[key])
+
+    def forget(self, prefix: bytes) -> None:
+        """Delete the oldest rows of the history that no copy needs."""
+        for key in unneeded_originals(self.rows[prefix])[: self.chance.randrange(30)]:
+            self.tables[prefix].delete(key)
+            del self.rows[prefix][key]
+
+    def write_soon(self, prefix: bytes) -> None:
+        self.tables[prefix].write_deferred_soon()
+
+    def pin(self, prefix: bytes) -> None:
+        self.tables[prefix].commit_all()
+        self.commit(prefix)
+        super().pin(prefix)
+
+    def restart(self, prefix: bytes) -> None:
+        """Open the store again, mostly after a flush."""
+        if self.chance.random() < 0.7:
+            self.flush(prefix)
+        self.reopen(prefix)
+
+
+class DeferringInMemory(Deferring):
+    """The same in memory, where `close` is a crash."""
+
+    def __init__(self, path: Path, chance: random.Random) -> None:
+        self.memory = MemoryStore(self.post)
+        super().__init__(path, chance)
+
+    def post(self, callback: Callable[[], None]) -> None:
+        LOOPS[self.memory].put(callback)
+
+    def open_store(self, loop: Loop) -> Store:
+        return self.memory
+
+
+WEIGHTS = {
+    Deferring.change: 60,
+    Deferring.commit: 25,
+    Deferring.look: 8,
+    Deferring.forget: 4,
+    Deferring.count: 3,
+    Deferring.scan: 3,
+    Deferring.write_soon: 2,
+    Deferring.flush: 1,
+    Deferring.pin: 1,
+    Deferring.restart: 2,
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "seed"),
+    [*((Deferring, seed) for seed in range(SEEDS // 3)), *((DeferringInMemory, seed) for seed in range(SEEDS * 4))],
+)
+def test_tables_that_defer_copies_do_the_same_as_sorted_maps(
+    kind: type[Deferring], seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    chance = random.Random(seed)
+    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", chance.choice([1, 2, 100]))
+    monkeypatch.setattr(deferred, "MAX_DEFERRED_BYTES", chance.choice([800, 1 << 20]))
+    compared = kind(tmp_path, chance)
+    compared.store.use_newest_format()
+    has_deferred = False
+    for step in chance.choices(list(WEIGHTS), list(WEIGHTS.values()), k=500):
+        prefix = chance.choice(PREFIXES[:2])
+        step(compared, prefix)
+        has_deferred |= compared.store.read(prefix + FIRST_ORIGINAL) is not None
+    compared.reopen(PREFIXES[0])
+    compared.store.close()
+    assert has_deferred

@@ -7,15 +7,21 @@ import shutil
 from pathlib import Path
 from random import Random
 
+import pytest
+
 import ostraka
+from ostraka.backup.contents import open_backup
+from ostraka.backup.export import backup, read_state
 from ostraka.backup.new_directory import write_directory
 from ostraka.backup.survivors import Recovered, read_survivor
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import (
     COMMAND_VERSION,
     ClusterVersion,
+    Compact,
     CreateBucket,
     CreateKeyspace,
+    DeleteRange,
     InitialMembers,
     LeaseGrant,
     LeaseTimeLeft,
@@ -24,12 +30,16 @@ from ostraka.database.commands import (
     RoleAdd,
     UserAdd,
 )
+from ostraka.database.mvcc import COPIES, decode_pair, find_copy
 from ostraka.database.users import ReadAuth
 from ostraka.model.buckets import ValueType
-from ostraka.model.ids import SECOND
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
+from ostraka.node.state_location import Descriptor
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from tests.backup.test_restore import answers, random_database
+from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table import TABLE_DIRECTORY
+from tests.backup.test_restore import EVERYTHING, answers, random_database, restored
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
@@ -112,6 +122,41 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path, capsys):
             assert main(["recover", *order, "--data-dir", str(tmp_path / "new")]) in (1, 2)
             assert error in capsys.readouterr().err
     assert not (tmp_path / "new").exists()
+
+
+NEWEST = [(b"again", b"3"), (b"changed", b"2")]
+
+
+@pytest.fixture
+def with_deferred_rows(tmp_path: Path) -> Path:
+    """The data directory of a member that has ended with deferred rows. Its keys and values are `NEWEST`."""
+    directory = tmp_path / "n1"
+    write(directory, LocalDatabase(DictTable()))
+    store, prefix = RocksStore(directory / TABLE_DIRECTORY, lambda callback: None), Descriptor().prefix(DEFAULT_GROUP)
+    store.use_newest_format()
+    database = LocalDatabase(store.table(prefix, 1 << 20, COPIES, find_copy))
+    puts = [Put(key, value) for value in (b"1", b"2") for key in (b"again", b"changed", b"gone")]
+    for command in (*puts, DeleteRange(b"again"), DeleteRange(b"gone"), Put(b"again", b"3"), Compact(8)):
+        database.do(command)
+        database.table.commit()
+    assert decode_pair(store.read(prefix + b"cchanged")).value == b"1"
+    store.close()
+    return directory
+
+
+def values(database: LocalDatabase) -> list[tuple[bytes, bytes]]:
+    return [(pair.key, pair.value) for pair in database.read(**EVERYTHING).kvs]
+
+
+def test_deferred_rows_are_recovered(with_deferred_rows, tmp_path):
+    assert main(["recover", str(with_deferred_rows), "--data-dir", str(tmp_path / "new")]) == 0
+    assert values(LocalDatabase(read_state(tmp_path / "new" / TABLE_DIRECTORY).table)) == NEWEST
+
+
+def test_a_backup_has_the_values_of_deferred_rows(with_deferred_rows, tmp_path):
+    file = tmp_path / "backup.db"
+    file.write_bytes(b"".join(backup(read_state(with_deferred_rows / TABLE_DIRECTORY))))
+    assert values(restored(open_backup(file))) == NEWEST
 
 
 class Tally:

@@ -4,6 +4,8 @@ Each process first checks the table that the previous process left. This table m
 not be older than the last completed flush. Then the process writes more commits. Sometimes it moves a group's rows to
 the next generation, as if it installed a snapshot, or lets the reads and writes of a file fail. The exit code is 1 if a
 check fails.
+
+The tables defer copies as soon as the store has the newest format.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from queue import SimpleQueue
 
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.node.state_location import DESCRIPTORS, Descriptor
+from ostraka.storage import deferred
 from ostraka.storage.rocks_store import RocksStore
 from ostraka.storage.table import Table
 
@@ -32,6 +35,8 @@ GROUPS = 0, 7
 KEYS = 20
 HISTORY = 300  # Number of changes that the history keeps, besides the last change of each key.
 LONGEST_LIFE = 0.15  # Seconds of a process.
+DELETION_INTERVAL = 13  # Each change whose number is a multiple of this deletes its key.
+CACHE_BYTES = 1 << 20
 PROCESSES_PER_TABLE = 6  # Few, so that many of them are killed near the change of the format.
 
 
@@ -40,11 +45,22 @@ def row(number: int) -> bytes:
     return b"%d " % number * (5000 if number % 50 == 0 else 20)
 
 
+def find_copy(original: bytes) -> tuple[bytes, bool]:
+    """The key that a row of the history has changed, and False if it has deleted that key."""
+    number = int(original.partition(b" ")[0])
+    return b"c%d" % (number % KEYS), number % DELETION_INTERVAL != 0
+
+
 def change(table: Table, number: int) -> None:
     """Write the change with this number, and remove an old one from the history."""
     value = row(number)
-    table.put(b"c%d" % (number % KEYS), value)
-    table.append(b"h%09d" % number, value)
+    key, exists = find_copy(value)
+    table.get(key)  # Only a cached copy is deferred.
+    if exists:
+        table.append_with_copy(b"h%09d" % number, key, value)
+    else:
+        table.delete(key)
+        table.append(b"h%09d" % number, value)
     table.put(b"zlast", b"%d" % number)
     table.delete(b"h%09d" % (number - HISTORY))
     table.commit()
@@ -55,22 +71,23 @@ def last_change(table: Table) -> int:
     last = int(table.get(b"zlast") or 0)
     numbers = range(1, last + 1)
     expected = {b"h%09d" % number: row(number) for number in numbers[-HISTORY:]}
-    expected |= {b"c%d" % (number % KEYS): row(number) for number in numbers[-KEYS:]}
-    found = {key: value for key, value in table.scan(b"", None) if key != b"zlast"}
+    expected |= {b"c%d" % (number % KEYS): row(number) for number in numbers[-KEYS:] if number % DELETION_INTERVAL}
+    found = {key: value for key, value in table.scan(b"", None) if key not in (b"zlast", deferred.FIRST_ORIGINAL)}
     assert found.keys() == expected.keys(), f"change {last}: {sorted(found.keys() ^ expected.keys())[:5]} differ"
     assert found == expected, f"change {last}: a row has another value"
     return last
 
 
 def open_group(store: RocksStore, group: int, generation: int) -> Table:
-    return store.table(Descriptor(generation).prefix(group), copies=(b"c", b"h"))
+    return store.table(Descriptor(generation).prefix(group), CACHE_BYTES, (b"c", b"h"), find_copy)
 
 
-def move(store: RocksStore, group: int) -> Table:
+def move(store: RocksStore, group: int, table: Table) -> Table:
     """Move a group's rows to its next generation. Returns the new table."""
     descriptors = store.table(DESCRIPTORS)
     generation = int(descriptors.get(b"%d" % group) or 0)
     moved = open_group(store, group, generation + 1)
+    table.commit_all()
     pinned = store.pin(Descriptor(generation).prefix(group))
     for number, (key, value) in enumerate(pinned.scan(b"", None)):
         moved.put(key, value)
@@ -98,6 +115,7 @@ def break_file(path: Path, chance: random.Random) -> None:
 
 def work(path: Path, chance: random.Random, flushed: mmap.mmap) -> None:
     """Check the table, and write until this process is killed. `flushed`: the last change that must survive."""
+    deferred.ROWS_PER_COMMIT = chance.choice([1, 3, KEYS])  # Few, so that some processes are killed between them.
     while True:
         loop: SimpleQueue[Callable[[], None]] = SimpleQueue()
         store = RocksStore(path, loop.put, memtable=chance.choice([100_000, 64 << 20]))
@@ -123,10 +141,12 @@ def work(path: Path, chance: random.Random, flushed: mmap.mmap) -> None:
                         store.use_newest_format()
                 case 5 | 6 | 7 | 8:
                     group = chance.randrange(len(GROUPS))
-                    tables[group] = move(store, GROUPS[group])
+                    tables[group] = move(store, GROUPS[group], tables[group])
                 case 9 | 10 | 11 | 12 if sys.platform == "linux":
                     break_file(path, chance)
-                case choice if choice < 50:
+                case 13 | 14 | 15 | 16:
+                    chance.choice(tables).write_deferred_soon()
+                case choice if choice < 54:
                     store.flush(lambda failure, number=number: failure or record(flushed, number))  # type: ignore[misc]
             while not loop.empty():
                 loop.get()()

@@ -14,11 +14,13 @@ from ostraka.model.ids import MILLISECOND
 from ostraka.node import host
 from ostraka.server.process import server
 from ostraka.server.process.config import ServerConfig
+from ostraka.storage import deferred
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
 from ostraka.storage.rocks_store import RocksStore
 
 LEFT_OUT = "OSTRAKA_TEST_LEFT_OUT"
 COMPACTS = "OSTRAKA_TEST_COMPACTS"
+KEEPS_DEFERRED = "OSTRAKA_TEST_KEEPS_DEFERRED"
 SEGMENT_SIZE = 16 << 10
 
 
@@ -66,4 +68,6 @@ def shrink(compacts: bool) -> None:
 if __name__ == "__main__":
     leave_out(os.environ.get(LEFT_OUT, ""))
     shrink(COMPACTS in os.environ)
+    if KEEPS_DEFERRED in os.environ:  # A flush then leaves outdated copies, as it does in a large table.
+        deferred.ROWS_PER_COMMIT = 0
     sys.exit(main())

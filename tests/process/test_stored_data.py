@@ -6,19 +6,28 @@ They are in `stored`, below the commit of the version that made them with `store
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-import rocksdict
 
 from ostraka.cli.__main__ import main
 from ostraka.cli.cluster import Cluster
+from ostraka.database.mvcc import decode_pair
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.node.state_location import Descriptor
+from ostraka.storage.deferred import FIRST_ORIGINAL
+from ostraka.storage.read_only import ReadOnlyStore
+from ostraka.storage.rocks_store import FORMAT, NEWEST_FORMAT
 from ostraka.storage.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 from tests.process.stored.make import ask
+from tests.process.test_recover import has_newest_format
 
 STORED = Path(__file__).with_name("stored")
+TABLE_FORMATS = {"5ef2a39": 2, "2612f77": 2, "8334091": 2, "0aa8a0c": 3, "6f7f7b1": 4, "8b53f35": 5}
+"""The format of the table that each version has made with Raft."""
 
 
 @pytest.mark.parametrize("stored", sorted(STORED.glob("*/*/data")), ids=lambda data: "-".join(data.parts[-3:-1]))
@@ -32,7 +41,8 @@ def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) ->
         shutil.copytree(stored, node.data)
         assert main(["wal", "dump", str(node.data)]) == 0
         cluster.start()
-        large = [("bGFyZ2U=", "AAAA" * 10_000, "46", "1")] if stored.parents[1].name in ("0aa8a0c", "6f7f7b1") else []
+        has_large = TABLE_FORMATS[stored.parents[1].name] >= 3
+        large = [("bGFyZ2U=", "AAAA" * 10_000, "46", "1")] if has_large else []
         found = ask(node, "kv/range", key="AA==", range_end="AA==")  # All keys.
         assert found["header"]["revision"] == str(45 + len(large))
         pairs = [(pair["key"], pair["value"], pair["create_revision"], pair["version"]) for pair in found["kvs"]]
@@ -60,15 +70,35 @@ def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) ->
         ask(node, "kv/put", key="AA==", value="MQ==")
 
 
-@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c"])
+def open_table(version: str, directory: Path) -> closing[ReadOnlyStore]:
+    """Open a copy of this version's table."""
+    return closing(ReadOnlyStore(shutil.copytree(STORED / version / "raft" / "data" / TABLE_DIRECTORY, directory)))
+
+
+def test_each_table_format_is_stored(tmp_path: Path) -> None:
+    for version, number in TABLE_FORMATS.items():
+        with open_table(version, tmp_path / version) as store:
+            assert store.read(b"\0format") == b"%d" % number
+    assert set(TABLE_FORMATS.values()) == set(range(FORMAT, NEWEST_FORMAT + 1))
+
+
+def test_the_stored_table_of_format_5_has_an_outdated_copy(tmp_path: Path) -> None:
+    """The log does not repeat the key's last change, so a member must find it in the history."""
+    with open_table("8b53f35", tmp_path / "table") as store:
+        table = store.table(Descriptor().prefix(DEFAULT_GROUP))
+        assert table.get(FIRST_ORIGINAL) is not None
+        assert decode_pair(table.get(b"cchanged")).value == b"x"
+        assert b"last" in [decode_pair(row).value for _, row in table.scan(b"h", b"i")]
+
+
+@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c", "6f7f7b1"])
 def test_the_history_survives_the_change_of_the_table_format(version: str, tmp_path: Path) -> None:
-    """The tables of these versions have the formats 2 and 3."""
+    """The tables of these versions have the formats 2, 3 and 4."""
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
         shutil.copytree(STORED / version / "raft" / "data", node.data)
         cluster.start()
-        table = str(node.data / TABLE_DIRECTORY)
-        until(lambda: "history" in rocksdict.Rdict.list_cf(table), "the table has the newest format", cluster)
+        until(lambda: has_newest_format(node), "the table has the newest format", cluster)
         revision = int(ask(node, "kv/put", key="Y2hhbmdlZA==", value="MQ==")["header"]["revision"])
 
         def versions() -> list[str]:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from ostraka.cli.cluster import Cluster, Node
-from tests.process.lying_server import COMPACTS
+from tests.process.lying_server import COMPACTS, KEEPS_DEFERRED
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
 NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new")
@@ -62,16 +62,16 @@ def write_keyspace(node: Node) -> None:
 
 def write_large(node: Node) -> None:
     """Write a large value, which is stored only once since command version 7."""
-    time.sleep(3)  # Until the member knows that all members have this version.
     ask(node, "kv/put", key="bGFyZ2U=", value="AAAA" * 10_000)  # "large"
 
 
 def main(consensus: str, directory: Path) -> None:
-    os.environ[COMPACTS] = "yes"
+    os.environ[COMPACTS] = os.environ[KEEPS_DEFERRED] = "yes"
     with tempfile.TemporaryDirectory() as scratch:
         cluster = Cluster(Path(scratch), 1, consensus=consensus, command=SERVER)
         with cluster:
             cluster.start()
+            time.sleep(3)  # Until the member knows that all members have this version, and uses the newest format.
             write(cluster.nodes[0])
             if consensus != "pbft":  # Its clusters stay at command version 1.
                 write_large(cluster.nodes[0])

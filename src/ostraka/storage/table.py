@@ -380,7 +380,7 @@ class MemoryStore:
         self._begun = 0  # Number of the last flush that began.
         self._ended = 0  # Number of the last flush that was completed.
         self._lost = 0  # Number of the last flush that a crash interrupted.
-        self.min_referred_bytes: Final = 50  # Small, so that simulations have references.
+        self.min_referred_bytes: Final = 200  # Simulations then have both references and deferred copies.
 
     def table(
         self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None

@@ -155,7 +155,7 @@ type filled struct {
 // fill writes all keys with 64 callers, then waits until each node answers for itself that it has them.
 func fill(endpoints []string, work workload) (filled, error) {
 	const callers = 64
-	ctx, cancel := context.WithTimeout(work.context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(work.context(), 2*time.Minute+time.Duration(work.keys)*time.Millisecond)
 	defer cancel()
 	clients, err := connect(endpoints, callers/callersPerConnection)
 	if err != nil {

@@ -63,10 +63,11 @@ class Driver:
     connections: int = 0  # 0: one for every 16 callers.
     most_keys: int = KEYS
     options: tuple[str, ...] = ()  # Further options of the load program.
+    most_bytes: int = MAX_TOTAL_BYTES
 
     @property
     def keys(self) -> int:
-        return min(self.most_keys, MAX_TOTAL_BYTES // self.value)
+        return min(self.most_keys, self.most_bytes // self.value)
 
     def leader_first(self, nodes: Sequence[Node]) -> tuple[list[Node], Lead]:
         """The nodes in the order of their load, the leader first: a single connection goes to it in any system."""

@@ -21,7 +21,7 @@ from pathlib import Path
 from types import FrameType
 
 from versus.cluster import Cluster, ClusterFailed, System
-from versus.driver import VALUE_BYTES, Driver, LoadFailed, Missing, build
+from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, Missing, build
 from versus.report import (
     ETCD,
     OSTRAKA,
@@ -48,6 +48,9 @@ FIRST_LOAD_SECONDS = 5.0
 """A new cluster needs more CPU time at first, because its memory and its log are still growing. So this load is not
 part of the results."""
 
+LARGE_QUOTA = "--quota-backend-bytes", str(32 << 30)
+"""By default, etcd refuses puts when it has 2 GiB of data."""
+
 LEGEND = """\
 {} nodes; closed loop, {}-byte values, {:,} keys; N callers (the row's number) over {} connections,
 spread over the nodes, the leader first. Medians over the rounds, (lowest..highest). CPU and RSS are those of all nodes
@@ -69,6 +72,9 @@ def main() -> int:
     except Missing as missing:
         print(f"run.py: {missing}", file=sys.stderr)
         return 2
+    if options.keys:
+        systems = [replace(system, command=(*system.command, *LARGE_QUOTA)) for system in systems]
+        driver = replace(driver, most_keys=options.keys, most_bytes=options.keys * options.value)
     machine = describe_machine(directory)
     if machine.load > 0.5 * machine.cores:
         progress(f"others are using this machine (load average {machine.load:.2f}): the figures will be noisy")
@@ -102,6 +108,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--rows", type=parse_rows, default=ROWS, help="such as put-1,txn-64: what N callers do")
     parser.add_argument("--members", type=positive_int, default=3, help="nodes of each system (3)")
     parser.add_argument("--value", type=positive_int, default=VALUE_BYTES, help=f"bytes in a value ({VALUE_BYTES})")
+    parser.add_argument("--keys", type=positive_int, help=f"number of keys ({KEYS:,}; fewer if values are large)")
     parser.add_argument("--connections", type=positive_int, default=0, help="of all callers (one for 16 of them)")
     parser.add_argument("--only", choices=(ETCD, OSTRAKA, SOURCE), help="measure one system alone")
     parser.add_argument("--tls", action="store_true", help="use TLS, for clients and between the nodes")

@@ -35,7 +35,7 @@ def values(rows: dict[bytes, bytes]) -> dict[bytes, bytes]:
 
 
 def served(node: Node) -> dict[bytes, bytes]:
-    """The values that a node serves. It reads each key alone, because a scan begins the writing of deferred rows."""
+    """The values that a node serves. It reads each key alone, because scans cause the writing of deferred rows."""
     return {pair.key: pair.value for key in KEYS for pair in node.default.query(c.Range(key)).kvs}
 
 
@@ -83,11 +83,12 @@ def test_a_flush_begins_the_writing():
     cluster.until(lambda: is_written(node), seconds=0.5)
 
 
-def test_an_idle_member_writes_the_rows_after_a_scan():
+def test_the_next_change_after_a_scan_begins_the_writing():
     cluster = Cluster()
     node = defer(cluster)
     assert {pair.key: pair.value for pair in node.default.query(c.Range(b"\0", b"\0")).kvs} == NEW
-    cluster.until(lambda: is_written(node), seconds=1.5)
+    cluster.do(c.DeleteRange(b"none"))
+    cluster.until(lambda: is_written(node), seconds=0.5)
 
 
 def test_a_restarted_member_finds_and_writes_the_rows():
@@ -99,8 +100,7 @@ def test_a_restarted_member_finds_and_writes_the_rows():
     [killed] = cluster.until(lambda: flushed)
     assert values(stored(killed)) not in (OLD, NEW)
     node = cluster.start(number, killed.disk.files, killed.store)
-    assert served(node) == NEW
-    cluster.until(lambda: is_written(node), seconds=1.5)
+    assert served(node) == NEW and is_written(node), "the rows are written before the member serves requests"
 
 
 def test_the_groups_of_a_sharded_keyspace_defer_no_rows():

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+import pytest
+
+from ostraka.errors import StorageError
 from ostraka.model import effects
+from ostraka.model.ids import SECOND
+from ostraka.node.state_location import Descriptor
 from tests.node.scripted import Note, Scene, Word, entry
 
 
@@ -20,3 +27,33 @@ def test_a_stopped_host_changes_no_table() -> None:
     scene.host.stop()
     scene.clock.run()
     assert scene.group.applied == 0
+
+
+@pytest.mark.parametrize("error", [StorageError("a read has failed"), AssertionError("a bug")])
+@pytest.mark.parametrize("commit", ["pin", "flush", "timer"])
+def test_half_an_entry_is_never_committed(error: Exception, commit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member serves calls for a moment after such an error. After its restart, it would execute this half twice."""
+    scene = Scene()
+    scene.does(effects.Commit((entry(1, b"whole"),)))  # This entry waits for the timer of its commit.
+
+    def apply_half(entry, table):
+        table.put(b"half", b"")
+        raise error
+
+    monkeypatch.setattr(scene.group.machine, "apply", apply_half)
+    with suppress(AssertionError):
+        scene.does(effects.Commit((entry(2, b"half"),)))
+    if commit == "timer":
+        scene.clock.advance(SECOND)
+    else:
+        with pytest.raises(StorageError):
+            scene.group.pin() if commit == "pin" else scene.host.flush(lambda: None)
+    assert scene.store.table(Descriptor().prefix(scene.group.id)).get(b"half") is None
+
+
+def test_a_failed_host_flushes_no_table() -> None:
+    """The error may have interrupted any replica in the middle of a change."""
+    scene = Scene()
+    scene.host.fail(StorageError("a read has failed"))
+    with pytest.raises(StorageError, match="a read has failed"):
+        scene.host.flush(lambda: None)

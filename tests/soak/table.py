@@ -145,7 +145,7 @@ def work(path: Path, chance: random.Random, flushed: mmap.mmap) -> None:
                 case 9 | 10 | 11 | 12 if sys.platform == "linux":
                     break_file(path, chance)
                 case 13 | 14 | 15 | 16:
-                    chance.choice(tables).write_deferred_soon()
+                    chance.choice(tables).begin_writing_deferred()
                 case choice if choice < 54:
                     store.flush(lambda failure, number=number: failure or record(flushed, number))  # type: ignore[misc]
             while not loop.empty():

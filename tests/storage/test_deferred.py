@@ -191,8 +191,9 @@ def test_each_commit_writes_some_deferred_copies(history: History, cause: str, m
             monkeypatch.setattr(deferred, "MAX_DEFERRED_BYTES", 1 << 20)
         case "scan":
             list(history.table.scan(b"c3", b"c4"))
+            history.table.commit()
         case "request":
-            history.table.write_deferred_soon()
+            history.table.begin_writing_deferred()
         case "reopening":
             history.reopen()
     left = len(history.outdated())
@@ -203,6 +204,21 @@ def test_each_commit_writes_some_deferred_copies(history: History, cause: str, m
         left = max(0, left - 2)
         assert len(history.outdated()) == left
     assert not history.table.is_writing_deferred() and not history.has_extra_row()
+
+
+def test_each_scan_shows_the_changes_since_the_last_one(history: History) -> None:
+    """Scans share a snapshot of the deferred rows."""
+    history.defer(KEYS[:3])
+    history.change(KEYS[3:], b"old")
+    history.check()
+    history.put(b"c0", b"replaced")
+    history.check()
+    history.put(b"c4", b"added")
+    history.check()
+    history.put(b"c1", bytes(history.store.min_referred_bytes))
+    history.check()
+    history.table.commit()
+    history.check()
 
 
 def test_other_reads_do_not_begin_the_writing(history: History) -> None:
@@ -217,7 +233,7 @@ def test_other_reads_do_not_begin_the_writing(history: History) -> None:
 def test_commit_all_writes_all_copies(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 1)
     history.defer(KEYS)
-    history.table.write_deferred_soon()
+    history.table.begin_writing_deferred()
     history.change([b"c5"], b"newer")
     history.put(b"c6", b"pending")
     history.table.commit_all()
@@ -275,7 +291,7 @@ def test_reopening_finds_the_copies_after_a_compaction(history: History) -> None
 def test_changes_during_the_writing_survive(history: History, commits: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 1)
     history.defer(KEYS)
-    history.table.write_deferred_soon()
+    history.table.begin_writing_deferred()
     history.table.commit()
     history.put(b"c0", b"newer")
     history.put(b"c5", b"newer")
@@ -351,7 +367,7 @@ class Deferring(Compared):
             del self.rows[prefix][key]
 
     def write_soon(self, prefix: bytes) -> None:
-        self.tables[prefix].write_deferred_soon()
+        self.tables[prefix].begin_writing_deferred()
 
     def pin(self, prefix: bytes) -> None:
         self.tables[prefix].commit_all()

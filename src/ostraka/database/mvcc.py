@@ -100,9 +100,9 @@ def change_id_of(row: bytes) -> bytes:
 
 
 def find_copy(row: bytes) -> tuple[bytes, bool]:
-    """The key of the row `c` that this change has replaced, and False if it has deleted it: see `storage.deferred`."""
+    """The key of this change's row `c`, and True if the change has overwritten that row: see `storage.deferred`."""
     pair = decode_pair(row)
-    return b"c" + pair.key, pair.version != 0
+    return b"c" + pair.key, pair.version > 1
 
 
 def next_header(previous: bytes | None, change_id: bytes) -> bytes:

@@ -92,6 +92,7 @@ class Group(Driver):
         self.change_refusal: Callable[[], str] = lambda: ""
         self._since_held = 0  # Bytes of the entries that were applied since the last snapshot for other members.
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
+        self.has_partial_entry = False  # True while an entry is applied. It stays true if an error interrupts this.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
         self._make_machine: Final = machine
         self._descriptor = descriptor
@@ -112,6 +113,7 @@ class Group(Driver):
     def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members) -> None:
         """Restore the engine from the durable state and its position."""
         self.initial_members = members.everyone()
+        self.table.commit_all()  # The table may have found many deferred rows. No request has to wait for them yet.
         applied = self.table.get(APPLIED)
         self.meta = genesis(members) if applied is None else decode_meta(applied)
         self.flushed = self.meta.index
@@ -218,7 +220,7 @@ class Group(Driver):
         return self.machine.read(query, self.table)
 
     def pin(self) -> Pinned:
-        """A snapshot of the applied state, for longer reads. The caller releases it."""
+        """A snapshot of the applied state, for longer reads. The caller releases it. Raises StorageError."""
         self.commit_table()
         self.table.commit_all()
         return self._host.store.pin(self._descriptor.prefix(self.id))
@@ -283,13 +285,13 @@ class Group(Driver):
             self._handlers[type(effect)](effect)
 
     def commit_table(self) -> None:
-        """Write applied changes and their log position to the store, as one atomic batch."""
+        """Write applied changes and their log position to the store, as one atomic batch. Raises StorageError."""
+        if self.has_partial_entry:  # A restart would execute this part a second time.
+            raise StorageError("an error has interrupted an entry of the log, so the table is not changed any more")
         if self._uncommitted:
             self._uncommitted = 0
             self.table.put(APPLIED, _encode(self.meta))
-            self.table.commit()
-        elif self.table.is_writing_deferred():
-            self.table.commit()
+        self.table.commit()
         if self.table.is_writing_deferred():
             self._host.commit_later(self)
 
@@ -385,7 +387,9 @@ class Group(Driver):
                 self.commit_table()
             assert entry.index == self.meta.index + 1, f"entry {entry.index} committed after {self.meta.index}"
             members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members
+            self.has_partial_entry = True
             outcome = self.machine.apply(entry, self.table)
+            self.has_partial_entry = False
             replies[entry.index] = outcome.replies
             self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
             size = entry.size()

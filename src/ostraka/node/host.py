@@ -503,8 +503,10 @@ class Host:
 
     def flush(self, done: Callable[[], None]) -> None:
         """Make all tables durable as they are now; `done` is called unless that fails. Raises StorageError."""
+        if self.failed is not None:  # A replica may have been interrupted in the middle of a change.
+            raise self.failed
         for driver in self._drivers.values():
-            driver.table.write_deferred_soon()  # This limits the history that a restart reads to find them.
+            driver.table.begin_writing_deferred()  # A restart reads the history since the oldest deferred row.
             driver.commit_table()
         states = [(driver, driver.table, driver.applied) for driver in self._drivers.values()]
         for driver in self._drivers.values():
@@ -548,9 +550,6 @@ class Host:
                 return
         if len(self._drivers) > 1:
             self.attempt(self._shorten_log)
-        for driver in self._drivers.values():
-            if driver.table.is_writing_deferred():  # A scan or a restart has begun this, perhaps without later writes.
-                self.commit_later(driver)
         unflushed = sum(driver.unflushed_bytes for driver in self._drivers.values())
         behind = any(driver.flushed < driver.applied for driver in self._drivers.values())
         work = sum(driver.unflushed_time for driver in self._drivers.values())

@@ -12,7 +12,6 @@ Evidence: tests/storage/test_deferred.py; docs/decisions/0019-present-rows-are-w
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
@@ -29,7 +28,9 @@ ROW_OVERHEAD_BYTES: Final = 200
 """Memory in bytes that a row takes besides its key and value."""
 
 FindCopy = Callable[[bytes], tuple[bytes, bool]]
-"""Gets an original row. Returns the key of its copy, and False if its change has deleted this copy instead."""
+"""Gets an original row. Returns the key of its copy, and True if its change has replaced an older copy.
+
+A change that creates or deletes a copy is never deferred."""
 
 
 class DeferredRows:
@@ -40,6 +41,8 @@ class DeferredRows:
         self.first_original = b""  # The key of the first original row since `rows` was empty.
         self._size = 0  # Approximate size of `rows` in bytes.
         self._unwritten: list[bytes] = []  # The keys to write, in order. Empty while rows are collected.
+        self._snapshot: dict[bytes, bytes] | None = None  # A copy of `rows`, which scans share until the next change.
+        self._was_scanned = False  # True if a scan has needed a snapshot since the last call of `take`.
 
     def is_writing(self) -> bool:
         """True from `begin_writing` until `take` has returned all rows. No key may be added meanwhile."""
@@ -49,7 +52,7 @@ class DeferredRows:
         """Add the row of another key. `original`: the key of its original row."""
         if not self.rows:
             self.first_original, self._size = original, 0
-        self.rows[key] = row
+        self.rows[key], self._snapshot = row, None
         self._size += len(key) + len(row) + ROW_OVERHEAD_BYTES
 
     def replace(self, key: bytes, row: bytes) -> bool:
@@ -57,9 +60,20 @@ class DeferredRows:
         before = self.rows.get(key)
         if before is None:
             return False
-        self.rows[key] = row
+        self.rows[key], self._snapshot = row, None
         self._size += len(row) - len(before)
         return True
+
+    def discard(self, key: bytes) -> None:
+        """Remove the row of this key, if it has one."""
+        if self.rows and self.rows.pop(key, None) is not None:
+            self._snapshot = None
+
+    def snapshot(self) -> dict[bytes, bytes]:
+        """The rows as they are now. The caller must not change them."""
+        if self._snapshot is None:
+            self._snapshot, self._was_scanned = self.rows.copy(), True
+        return self._snapshot
 
     def begin_writing(self) -> None:
         """Stop collecting rows, so that the next calls of `take` return them."""
@@ -68,14 +82,9 @@ class DeferredRows:
 
     def take(self) -> list[tuple[bytes, bytes]]:
         """Remove and return the rows that the next commit writes."""
-        if self._size > MAX_DEFERRED_BYTES:
+        if self._size > MAX_DEFERRED_BYTES or self._was_scanned:  # Each further scan would copy all rows again.
             self.begin_writing()
+        self._snapshot, self._was_scanned = None, False
         keys, rows = self._unwritten[:ROWS_PER_COMMIT], self.rows
         del self._unwritten[:ROWS_PER_COMMIT]
         return [(key, rows.pop(key)) for key in keys if key in rows]
-
-    def between(self, first: bytes, last: bytes) -> list[tuple[bytes, bytes | None]]:
-        """The rows with first ≤ key < last, in order. This begins the writing, so that later scans find fewer rows."""
-        self.begin_writing()
-        keys, rows = self._unwritten, self.rows
-        return [(key, rows[key]) for key in keys[bisect_left(keys, first) : bisect_left(keys, last)] if key in rows]

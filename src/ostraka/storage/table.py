@@ -66,7 +66,8 @@ class Store(Protocol):
         `cache_size` is in bytes. With a cache, all writes to the prefix must go through this table.
 
         With `find_copy`, the table may defer copies. Then the keys of the original rows must ascend, and each change of
-        a copy must have an original row. If a table is opened again without `find_copy`, it may show outdated copies.
+        a copy must have an original row. The original row of a deletion must stay as long as earlier ones of that copy.
+        If a table is opened again without `find_copy`, it may show outdated copies.
         """
 
     def use_newest_format(self) -> None:
@@ -161,7 +162,7 @@ class Table:
         self._appended: Batch = {}  # The rows that were appended since the last scan or commit.
         self._deferred: Final = DeferredRows()  # These rows are neither pending nor cached.
         self._allows_deferral: Final = None if find_copy is None else backing.allows_deferral
-        self._first_original: bytes | None = None  # The stored value of the row `FIRST_ORIGINAL`.
+        self._stored_first: bytes | None = None  # The stored value of the row `FIRST_ORIGINAL`.
         if find_copy is not None:
             self._restore_deferred(find_copy)
 
@@ -216,8 +217,9 @@ class Table:
         if deferred.replace(key, value):
             return True
         before = self._hot.get(key)
-        # `count` needs all keys in the store. And a stored reference must not stay, because its row may be deleted.
-        if before is None or len(before) >= self._large_bytes or key in self._pending:
+        if before is None or key in self._pending:  # The store may lack this key, but `count` reads only the store.
+            return False
+        if len(before) >= self._large_bytes:  # The store has a reference, whose original row may be deleted soon.
             return False
         if self._allows_deferral is None or deferred.is_writing() or not self._allows_deferral():
             return False
@@ -230,13 +232,13 @@ class Table:
     def _restore_deferred(self, find_copy: FindCopy) -> None:
         """Find the copies that may have been deferred at the last commit."""
         assert self._copies is not None, "only a table with copies defers them"
-        first = self._first_original = self.peek(FIRST_ORIGINAL)
+        first = self._stored_first = self.peek(FIRST_ORIGINAL)
         if first is None:
             return
         newest: Batch = {}
         for _, row in self.scan(first, successor(self._copies[1])):
-            key, exists = find_copy(row)
-            newest[key] = row if exists and len(row) < self._large_bytes else None
+            key, has_replaced = find_copy(row)
+            newest[key] = row if has_replaced and len(row) < self._large_bytes else None
         for key, copy in newest.items():
             if copy is not None:
                 self._deferred.add(self._prefix + key, copy, first)
@@ -244,8 +246,7 @@ class Table:
 
     def _write_later(self, key: bytes, value: bytes | None) -> None:
         self._pending[key] = value
-        if self._deferred.rows:
-            self._deferred.rows.pop(key, None)
+        self._deferred.discard(key)
         before = self._hot.get(key, _NOT_CACHED)
         if before is not _NOT_CACHED:
             self._remember(key, value, before)
@@ -271,18 +272,19 @@ class Table:
         first = self._prefix + start
         last = successor(self._prefix) if stop is None else self._prefix + stop
         rows = self._items(first, last, reverse)
-        for newer in (self._deferred_between(first, last), self._pending_between(first, last)):
-            if newer:
-                if reverse:
-                    newer.reverse()
-                rows = _merge(rows, newer, reverse)
+        if self._deferred.rows and self._may_have_copies(start, stop):
+            rows = _with_newer(rows, self._deferred.snapshot())
+        pending = self._pending_between(first, last)
+        if pending:
+            if reverse:
+                pending.reverse()
+            rows = _merge(rows, pending, reverse)
         return without_prefix(len(self._prefix), rows)
 
-    def _deferred_between(self, first: bytes, last: bytes) -> list[tuple[bytes, bytes | None]]:
-        if not self._deferred.rows or self._copies is None:
-            return []
-        copies = self._prefix + self._copies[0]
-        return self._deferred.between(first, last) if copies < last and first < successor(copies) else []
+    def _may_have_copies(self, start: bytes, stop: bytes | None) -> bool:
+        """True if the keys of copies may be in this range."""
+        copies = self._copies
+        return copies is not None and start < successor(copies[0]) and (stop is None or copies[0] < stop)
 
     def pending_rows(self) -> int:
         """Number of rows that the next `commit` writes."""
@@ -311,8 +313,8 @@ class Table:
             self._pending[key] = row
             self._remember(key, row, _NOT_CACHED)
         first = deferred.first_original if deferred.rows else None
-        if first != self._first_original:
-            self._pending[self._prefix + FIRST_ORIGINAL] = self._first_original = first
+        if first != self._stored_first:
+            self._pending[self._prefix + FIRST_ORIGINAL] = self._stored_first = first
         if self._pending or self._appended:
             if self._large:
                 self._replace_copies()
@@ -321,12 +323,12 @@ class Table:
 
     def commit_all(self) -> None:
         """Apply the pending writes atomically, and write all deferred copies."""
-        self.write_deferred_soon()
+        self.begin_writing_deferred()
         self.commit()
         while self.is_writing_deferred():
             self.commit()
 
-    def write_deferred_soon(self) -> None:
+    def begin_writing_deferred(self) -> None:
         """Let the next commits write the copies that are deferred now."""
         self._deferred.begin_writing()
 
@@ -488,6 +490,12 @@ class _MemoryPinned:
 
     def release(self) -> None:
         self._rows = []
+
+
+def _with_newer(rows: Iterator[Pair], newer: dict[bytes, bytes]) -> Iterator[Pair]:
+    """These rows, with the newer value of each key that has one."""
+    for key, value in rows:
+        yield key, newer.get(key, value)
 
 
 def _merge(rows: Iterator[Pair], pending: list[tuple[bytes, bytes | None]], reverse: bool) -> Iterator[Pair]:

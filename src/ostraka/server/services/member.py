@@ -161,6 +161,8 @@ class Member:
 
     def query(self, query: Any) -> Any:
         """Read the applied state. Return None if it can't be read: then this member stops."""
+        if self.group.has_partial_entry:
+            return None
         try:
             return self.group.query(query)
         except StorageError as failure:

@@ -115,6 +115,7 @@ class ScriptedGroup:
         self.clock = clock
         self.leader = ME
         self.log_damage = ""
+        self.has_partial_entry = False
         self.epoch = 3
         self.changes: list[tuple[Members, OperationDone, Members | None]] = []
         self.transfers: list[tuple[int, OperationDone]] = []

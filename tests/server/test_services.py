@@ -230,6 +230,14 @@ def test_the_term_in_the_header_follows_the_engine():
     assert world.decided(PUT, SET).header.raft_term == 3
 
 
+def test_half_an_entry_is_not_served():
+    world = World()
+    world.group.has_partial_entry = True
+    outcomes = world.call(RANGE, etcd.RangeRequest(key=b"k", serializable=True))
+    world.settle()
+    assert [each.message for each in outcomes] == ["etcdserver: server stopped"]
+
+
 def test_health_is_good_until_the_disk_fails():
     world = World()
     assert world.decided(CHECK, b"").status == etcd.HealthCheckResponse.SERVING

@@ -92,8 +92,8 @@ class Sample:
 
     @property
     def follower_cpu(self) -> float:
-        """The mean CPU time of the followers."""
-        return self.per_operation(statistics.fmean(self.node_cpu_us[1:]))
+        """The mean CPU time of the followers; 0 if there are none."""
+        return self.per_operation(statistics.fmean(self.node_cpu_us[1:] or [0]))
 
     @property
     def client_cpu(self) -> float:

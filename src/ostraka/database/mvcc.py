@@ -100,7 +100,7 @@ def change_id_of(row: bytes) -> bytes:
 
 
 def find_copy(row: bytes) -> tuple[bytes, bool]:
-    """The key of this change's row `c`, and True if the change has overwritten that row: see `storage.deferred`."""
+    """The key of this change's present row (`c`), and True if the change overwrote it: see `storage.deferred`."""
     pair = decode_pair(row)
     return b"c" + pair.key, pair.version > 1
 

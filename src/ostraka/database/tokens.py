@@ -37,7 +37,7 @@ _decode: Callable[[bytes], Token] = msgspec.msgpack.Decoder(Token).decode
 
 @lru_cache(1024)  # Each request of a user has a token.
 def _parse(text: str) -> tuple[bytes, Index | None]:
-    """The digest of a token's letters, and the index after the dot; None if there is no valid index."""
+    """The digest of a token's letters, and the index after the dot. The index is None if it is missing or invalid."""
     letters, _, index = text.partition(".")
     digest = blake2b(letters.encode(errors="replace"), digest_size=16).digest()
     return digest, int(index) if _INDEX.fullmatch(index) else None

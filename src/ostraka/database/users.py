@@ -1,4 +1,4 @@
-"""The records of users, roles and tokens, and the user of a call. `auth` and `tokens` have their rules."""
+"""The records of users, roles and tokens, and the user of a call. Their rules are in `auth` and `tokens`."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ class Group(Driver):
         self.change_refusal: Callable[[], str] = lambda: ""
         self._since_held = 0  # Bytes of the entries that were applied since the last snapshot for other members.
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
-        self.has_partial_entry = False  # True while an entry is applied. It stays true if an error interrupts this.
+        self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
         self._make_machine: Final = machine
         self._descriptor = descriptor
@@ -113,7 +113,7 @@ class Group(Driver):
     def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members) -> None:
         """Restore the engine from the durable state and its position."""
         self.initial_members = members.everyone()
-        self.table.commit_all()  # The table may have found many deferred rows. No request has to wait for them yet.
+        self.table.commit_all()  # The table may have restored many deferred rows. No request is waiting yet.
         applied = self.table.get(APPLIED)
         self.meta = genesis(members) if applied is None else decode_meta(applied)
         self.flushed = self.meta.index
@@ -286,7 +286,7 @@ class Group(Driver):
 
     def commit_table(self) -> None:
         """Write applied changes and their log position to the store, as one atomic batch. Raises StorageError."""
-        if self.has_partial_entry:  # A restart would execute this part a second time.
+        if self.has_partial_entry:  # A restart would execute the applied part of the entry a second time.
             raise StorageError("an error has interrupted an entry of the log, so the table is not changed any more")
         if self._uncommitted:
             self._uncommitted = 0

@@ -1,11 +1,11 @@
 """Deferred copies: if a key changes many times, its present row is written to the store only once.
 
 Each change of a key appends an original row to the history, and replaces the copy of that row (`table.Copies`). The
-store needs much more time for the copy, because it belongs to a random place. So a table keeps new copies in memory,
+store needs much more time for the copy, because it goes to a random place. So a table keeps new copies in memory,
 and later writes them in the order of their keys, some with each commit.
 
-The original rows are always committed at once. While copies are deferred, the row `FIRST_ORIGINAL` names the first of
-their original rows. So a table that is opened again finds the missing copies in the history from there on.
+The original rows are always committed immediately. While copies are deferred, the row `FIRST_ORIGINAL` names the first
+of their original rows. So a reopened table finds the missing copies by reading the history from that row onward.
 
 Evidence: tests/storage/test_deferred.py; docs/decisions/0019-present-rows-are-written-later.md.
 """
@@ -16,29 +16,29 @@ from collections.abc import Callable
 from typing import Final
 
 FIRST_ORIGINAL: Final = b"\0deferred"
-"""Key of the row whose value is the key of an original row. The store has the copies of all earlier ones."""
+"""Key of a marker row. Its value is the key of an original row. The copies of all earlier original rows are stored."""
 
 MAX_DEFERRED_BYTES = 8 << 20
 """Size of the deferred rows in memory, in bytes, above which they are written."""
 
 ROWS_PER_COMMIT = 500
-"""Maximum number of deferred rows that a commit writes. They take less than a millisecond."""
+"""Maximum number of deferred rows that a commit writes. Writing them takes less than a millisecond."""
 
 ROW_OVERHEAD_BYTES: Final = 200
 """Memory in bytes that a row takes besides its key and value."""
 
 FindCopy = Callable[[bytes], tuple[bytes, bool]]
-"""Gets an original row. Returns the key of its copy, and True if its change has replaced an older copy.
+"""A function that takes an original row. It returns the key of the copy, and True if the change replaced an older copy.
 
 A change that creates or deletes a copy is never deferred."""
 
 
 class DeferredRows:
-    """Rows that replace older rows in the store, and are not written yet. They are collected, and then written."""
+    """Unwritten rows that replace older rows in the store. They are first collected in memory, and then written."""
 
     def __init__(self) -> None:
         self.rows: Final[dict[bytes, bytes]] = {}
-        self.first_original = b""  # The key of the first original row since `rows` was empty.
+        self.first_original = b""  # The key of the first original row since `rows` was last empty.
         self._size = 0  # Approximate size of `rows` in bytes.
         self._unwritten: list[bytes] = []  # The keys to write, in order. Empty while rows are collected.
         self._snapshot: dict[bytes, bytes] | None = None  # A copy of `rows`, which scans share until the next change.
@@ -49,7 +49,7 @@ class DeferredRows:
         return bool(self._unwritten)
 
     def add(self, key: bytes, row: bytes, original: bytes) -> None:
-        """Add the row of another key. `original`: the key of its original row."""
+        """Add a row for a key that has no deferred row yet. `original`: the key of its original row."""
         if not self.rows:
             self.first_original, self._size = original, 0
         self.rows[key], self._snapshot = row, None

@@ -45,7 +45,7 @@ class ReadOnlyStore(RocksReader):
         return Table(self, prefix, 0, copies, find_copy)
 
     def allows_deferral(self) -> bool:
-        """Only a store that writes defers copies."""
+        """Always False, because only a writable store defers copies."""
         return False
 
     def reference(self, key: bytes) -> bytes | None:

@@ -123,7 +123,7 @@ class RocksStore(RocksReader):
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
         if families.history is not None and self._format < HISTORY_FORMAT:
-            self._write_format(HISTORY_FORMAT)  # The last process has ended before it could flush the new format.
+            self._write_format(HISTORY_FORMAT)  # The previous process ended before it could flush the new format.
         elif not self._format:
             self._write_format(FORMAT)
             self._flush_db()

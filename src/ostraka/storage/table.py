@@ -66,7 +66,8 @@ class Store(Protocol):
         `cache_size` is in bytes. With a cache, all writes to the prefix must go through this table.
 
         With `find_copy`, the table may defer copies. Then the keys of the original rows must ascend, and each change of
-        a copy must have an original row. The original row of a deletion must stay as long as earlier ones of that copy.
+        a copy must have an original row. The original row of a deletion must be kept as long as any earlier original
+        row of the same copy is kept.
         If a table is opened again without `find_copy`, it may show outdated copies.
         """
 
@@ -282,7 +283,7 @@ class Table:
         return without_prefix(len(self._prefix), rows)
 
     def _may_have_copies(self, start: bytes, stop: bytes | None) -> bool:
-        """True if the keys of copies may be in this range."""
+        """True if this range may contain keys of copies."""
         copies = self._copies
         return copies is not None and start < successor(copies[0]) and (stop is None or copies[0] < stop)
 

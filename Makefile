@@ -22,7 +22,7 @@ $(STAMP): pyproject.toml
 demo: install
 	@if [ -e $(COMPILED)/.installed ] && [ -z "$$(find src -type f ! -name '*.pyc' -newer $(COMPILED)/.installed)" ]; \
 		then $(COMPILED)/bin/ostraka demo; \
-		else echo "After 'make compiled', the nodes of this demo need a third less CPU time."; $(BIN)/ostraka demo; fi
+		else echo "After 'make compiled', the nodes of this demo need less CPU time."; $(BIN)/ostraka demo; fi
 
 # The tests start hundreds of processes. Each would compile all modules itself if Python may not write bytecode.
 # Many tests wait for elections and timeouts, so two cores have time for a third test.

@@ -10,7 +10,7 @@ class DictTable:
 
     def __init__(self, rows: dict[bytes, bytes] | None = None) -> None:
         self.rows = {} if rows is None else dict(rows)
-        self.get = self.peek = self.rows.get
+        self.get = self.peek = self.summary = self.rows.get
 
     def put(self, key: bytes, value: bytes) -> None:
         self.rows[key] = value

@@ -17,7 +17,7 @@ from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
 from ostraka.node.keyspaces import Keyspaces
 from ostraka.storage.identity import Identity
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
 from ostraka.transport.network import Channel
 from tests.node.scripted import ManualDisk, ManualFile
 

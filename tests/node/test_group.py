@@ -23,7 +23,7 @@ from ostraka.node.snapshot_transfer import HeldSnapshot
 from ostraka.node.state_location import APPLIED, Descriptor
 from ostraka.server.process.config import MAX_REQUEST_BYTES
 from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
 from ostraka.transport import wire
 from ostraka.transport.network import Channel
 from tests.node.scripted import MEMBERS, Note, Scene, Word, entry

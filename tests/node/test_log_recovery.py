@@ -9,7 +9,7 @@ from ostraka.model import effects, events
 from ostraka.model.ids import BUCKETS
 from ostraka.model.requests import Entry, Kind, Members, Request
 from ostraka.storage.hard_state import FILE, HardStates, Kept
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
 from tests.node.scripted import MEMBERS, ManualDisk, Note, Scene, Word
 
 SEGMENT = "wal-0000000000000001"

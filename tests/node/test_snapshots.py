@@ -16,7 +16,7 @@ from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import SnapshotMeta
 from ostraka.node.snapshot_transfer import MAX_CHUNK_ROWS, HeldSnapshot, HeldSnapshots
 from ostraka.node.state_location import APPLIED
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
 from ostraka.transport import wire
 from tests.database.local_database import LocalDatabase
 from tests.node.scripted import MEMBERS, Scene, entry

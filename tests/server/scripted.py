@@ -21,8 +21,9 @@ from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
 from ostraka.server.services.member import Member
 from ostraka.server.services.router import router_of
 from ostraka.server.services.watch import Watch
+from ostraka.storage.backing import Pinned
 from ostraka.storage.identity import Identity
-from ostraka.storage.table import MemoryStore, Pinned
+from ostraka.storage.memory_store import MemoryStore
 from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.client import Outcome as Ending
 from ostraka.transport.http2.server import Router, ServerConnection
@@ -163,6 +164,9 @@ class ScriptedGroup:
             raise self.broken
         self.table.commit()
         return self.store.pin(b"g")
+
+    def refresh_copies(self, done: Callable[[], None]) -> None:
+        done()
 
     def status(self) -> Status:
         applied = self.applied

@@ -16,7 +16,9 @@ from ostraka.database.machine import Database
 from ostraka.model.requests import Request
 from ostraka.server.services import range_counts, ranges
 from ostraka.server.services.range_counts import MAX_KEYS_READ
-from ostraka.storage.table import MemoryStore, Pinned, Table
+from ostraka.storage.backing import Pinned
+from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table import Table
 
 from .scripted import World
 

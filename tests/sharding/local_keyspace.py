@@ -17,7 +17,7 @@ from ostraka.sharding.coordinator import Gateway
 from ostraka.sharding.ledger import Ledger, LedgerShard
 from ostraka.sharding.shard import Shard
 from ostraka.storage.identity import Identity
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
 from tests.node.scripted import ManualClock, ManualDisk, ManualNetwork
 
 LEDGER, LEFT, RIGHT = 2, 3, 4

@@ -11,10 +11,12 @@ from queue import SimpleQueue
 import pytest
 
 from ostraka.storage import deferred, rocks_store
+from ostraka.storage.backing import Batch
 from ostraka.storage.deferred import FIRST_ORIGINAL
+from ostraka.storage.memory_store import MemoryStore
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Batch, MemoryStore, Store, Table
+from ostraka.storage.table import Store, Table
 from tests.storage.test_table import LOOPS, Loop, P, flush
 from tests.storage.test_table_model import COPIES, PREFIXES, SEEDS, Compared, Rows, between, rows_of
 
@@ -317,7 +319,7 @@ def test_a_read_only_store_finds_deferred_copies(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [2, 4])
-def test_only_format_5_defers_copies(tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_formats_before_5_defer_no_copies(tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     history = History(tmp_path)
     if number == 4:
         with monkeypatch.context() as older:
@@ -330,7 +332,7 @@ def test_only_format_5_defers_copies(tmp_path: Path, number: int, monkeypatch: p
             assert history.outdated() == [] and not history.has_extra_row()
         assert history.store.read(b"\0format") == b"%d" % number
         history.store.use_newest_format()
-        assert history.store.read(b"\0format") == b"5"
+        assert history.store.read(b"\0format") == b"%d" % rocks_store.NEWEST_FORMAT
         history.defer(KEYS)
 
 

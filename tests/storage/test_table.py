@@ -15,8 +15,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ostraka.errors import Corruption, OstrakaError, StorageError
+from ostraka.storage.memory_store import MemoryStore
 from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import MemoryStore, Store, Table
+from ostraka.storage.table import Store, Table
 
 P = b"group-1/gen0/"  # As long as the prefix of a group.
 Loop = SimpleQueue[Callable[[], None]]

@@ -11,9 +11,10 @@ from queue import SimpleQueue
 import pytest
 
 from ostraka.node.state_location import Descriptor
+from ostraka.storage.backing import Pinned
 from ostraka.storage.deferred import FIRST_ORIGINAL
 from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Pinned, Store, Table
+from ostraka.storage.table import Store, Table
 from tests.storage.test_table import LOOPS, Loop, compact, flush
 
 Rows = dict[bytes, bytes]

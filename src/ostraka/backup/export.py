@@ -41,7 +41,7 @@ class MemberState(NamedTuple):
 
     applied: SnapshotMeta
     database: DatabaseState
-    table: Table  # Its rows `c` may be outdated: see `storage.deferred`. A backup doesn't need them.
+    table: Table  # Its rows `c` may be outdated: see `storage.table`. A backup doesn't need them.
 
 
 def read_state(directory: Path) -> MemberState:

@@ -32,7 +32,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.database.machine import Database
-from ostraka.database.mvcc import COPIES, find_copy
+from ostraka.database.mvcc import COPIES, SUMMARIES, find_copy
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.database.users import ReadAuth
 from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongIdentity
@@ -141,7 +141,7 @@ def _open_table(survivor: Survivor) -> None:
     try:
         store = ReadOnlyStore(path)
         descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
-        table = store.table(descriptor.prefix(DEFAULT_GROUP), COPIES, find_copy)
+        table = store.table(descriptor.prefix(DEFAULT_GROUP), COPIES, find_copy, SUMMARIES)
         applied = table.get(APPLIED)
     except StorageError as error:
         survivor.table_damage = str(error)

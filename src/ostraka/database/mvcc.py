@@ -105,6 +105,22 @@ def find_copy(row: bytes) -> tuple[bytes, bool]:
     return b"c" + pair.key, pair.version > 1
 
 
+def summarize(row: bytes) -> bytes:
+    """The row with an empty key and an empty value. The next put of the key needs no more: see `storage.indexed`."""
+    start = _LINKS + CHANGE_ID_BYTES * row[0]
+    pair = _decode(row[start:])
+    return row[:start] + _encode(_KeyValue(b"", pair.create_revision, pair.mod_revision, pair.version, b"", pair.lease))
+
+
+def history_key(row: bytes) -> bytes:
+    """The key in the history (`h`) of the change in this row or summary."""
+    return b"h" + row[_CHANGE_ID:_LINKS]
+
+
+SUMMARIES: Final = summarize, history_key
+"""See `storage.indexed.Summaries`."""
+
+
 def next_header(previous: bytes | None, change_id: bytes) -> bytes:
     """The header of a new change, from the row of the key's previous change."""
     if previous is None:
@@ -140,13 +156,16 @@ def rows_of(table: TableView, keys: Sequence[bytes]) -> list[bytes | None]:
 
 
 def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue | None, KeyValue] | Failure:
-    """Set the key at this revision. Returns the key before and after the change."""
+    """Set the key at this revision. Returns the key before and after the change.
+
+    The first may be only a summary, unless the command needs the previous value.
+    """
     key, value, owner = command.key, command.value, command.lease
     keeps = command.ignore_value or command.ignore_lease
     if (keeps or not key) and (refused := put_error(command)):
         return refused
     present = b"c" + key
-    row = table.get(present)
+    row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
     old = None if row is None else decode_pair(row)
     if owner and not lease.exists(table, owner):
         return error_messages.LEASE_NOT_FOUND

@@ -225,6 +225,8 @@ class Watchers:
             for watched in ranges_containing(change.key):
                 if not watched.pending:
                     self._changed[watched] = None
+                if watched.prev_kv and change.old is not None and not change.old.key:  # The put has not read it.
+                    change = Change(change.revision, change.key, self._previous_value(change, {}), change.new)
                 watched.pending.append(change)
                 size = _memory_size(change)
                 watched.pending_bytes += size
@@ -347,6 +349,7 @@ class Watchers:
     def _join(self, watcher: Watcher) -> None:
         watcher.watched_range = watched = self._index.get_or_add(watcher.interval)
         watched.watchers[watcher] = None
+        watched.prev_kv |= watcher.filter.prev_kv
 
     def _leave(self, watcher: Watcher, watched: WatchedRange) -> None:
         watcher.watched_range = None

@@ -65,7 +65,7 @@ class WatchedRange:
         self.sending: Sequence[Change] = ()  # Changes that are sent in this round.
         self.pending: list[Change] = []  # Changes for the next round.
         self.pending_bytes = 0  # The approximate size of `pending`.
-        self.prev_kv = False  # True if a watcher wants previous values. Used only while the history is read.
+        self.prev_kv = False  # True if a watcher wants previous values, or has wanted them.
 
     def first_unsent(self, watcher: Watcher) -> int | None:
         """The revision of the first change that this watcher has not received yet, or None."""

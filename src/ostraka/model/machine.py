@@ -25,6 +25,9 @@ class Table(TableView, Protocol):
     def peek(self, key: bytes) -> bytes | None:
         """The same as `get`, but the row is not cached. For rows that are hardly ever read again."""
 
+    def summary(self, key: bytes) -> bytes | None:
+        """The same as `get` for a copy from `append_with_copy`, or only its summary if that is faster to find."""
+
     def put(self, key: bytes, value: bytes) -> None: ...
     def append(self, key: bytes, value: bytes) -> None:
         """Put a row whose key never existed and was never read. Faster than `put`, above all with ascending keys."""
@@ -36,7 +39,10 @@ class Table(TableView, Protocol):
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
-    """The change of one key, for watchers. `old` is None for a creation, `new` is None for a deletion."""
+    """The change of one key, for watchers. `old` is None for a creation, `new` is None for a deletion.
+
+    If a put has not read the previous value, `old` has an empty key and an empty value: see `database.mvcc.summarize`.
+    """
 
     revision: int
     key: bytes

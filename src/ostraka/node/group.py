@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ostraka.database.mvcc import COPIES, find_copy
+from ostraka.database.mvcc import COPIES, SUMMARIES, find_copy
 from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
@@ -34,7 +34,8 @@ from ostraka.transport.network import Channel
 
 if TYPE_CHECKING:
     from ostraka.node.host import Host
-    from ostraka.storage.table import Pinned, Table
+    from ostraka.storage.backing import Pinned
+    from ostraka.storage.table import Table
 
 Answer = Callable[[bytes | None, OstrakaError | None], None]
 """Called once, with the reply, or with an error that says whether the request was executed."""
@@ -72,9 +73,11 @@ class Group(Driver):
     ) -> None:
         """`on_members_changed` is called after a change of the configuration or of an address."""
         cache_bytes = TABLE_CACHE_BYTES if group_id == DEFAULT_GROUP else KEYSPACE_CACHE_BYTES
-        # In a sharded keyspace, the history does not grow only at its end, so copies can't be deferred.
-        finder = find_copy if group_id == DEFAULT_GROUP else None
-        self._new_table: Final = partial(host.store.table, cache_size=cache_bytes, copies=COPIES, find_copy=finder)
+        # In a sharded keyspace, the history does not grow only at its end, so copies can't be deferred or indexed.
+        finder, summaries = (find_copy, SUMMARIES) if group_id == DEFAULT_GROUP else (None, None)
+        self._new_table: Final = partial(
+            host.store.table, cache_size=cache_bytes, copies=COPIES, find_copy=finder, summaries=summaries
+        )
         super().__init__(host, group_id, self._new_table(descriptor.prefix(group_id)))
         self.engine: Engine  # Set by `begin`.
         self.machine: Machine = machine(self.table)
@@ -222,8 +225,22 @@ class Group(Driver):
     def pin(self) -> Pinned:
         """A snapshot of the applied state, for longer reads. The caller releases it. Raises StorageError."""
         self.commit_table()
-        self.table.commit_all()
-        return self._host.store.pin(self._descriptor.prefix(self.id))
+        return self.table.pin()
+
+    def refresh_copies(self, done: Callable[[], None]) -> None:
+        """Replace all outdated copies, in steps, so that a compaction removes their values. Then call `done`."""
+        table, steps = self.table, self.table.refresh_copies()
+
+        def step() -> None:
+            self.commit_table()
+            if table is not self.table:  # A snapshot has replaced the state.
+                self.refresh_copies(done)
+            elif next(steps, steps) is None:
+                self._host.clock.call_soon(partial(self._host.unless_stalled, step))
+            else:
+                done()
+
+        self._host.attempt(step)
 
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the applied state, without a state that a snapshot replaced."""
@@ -458,7 +475,10 @@ class Group(Driver):
         self._hold_snapshot(pieces)
 
     def _hold_snapshot(self, pieces: bytes | None = None) -> None:
-        self._held_snapshots.hold(self.meta, self.pin(), self._host.clock.now(), pieces)
+        self.commit_table()
+        self.table.commit_all()
+        stored = self._host.store.pin(self._descriptor.prefix(self.id))  # Outdated copies are sent with their index.
+        self._held_snapshots.hold(self.meta, stored, self._host.clock.now(), pieces)
         self._since_held = 0
         self._host.metrics.snapshots_taken += 1
         self.add_event(events.SnapshotTaken(self.meta))
@@ -495,7 +515,7 @@ class Group(Driver):
         self._host.store.drop(self._descriptor.prefix(self.id))
         self._descriptor = self._descriptor.next()
         self._pull, self._uncommitted = None, 0
-        self.table = pull.table
+        self.table = self._new_table(self._descriptor.prefix(self.id))  # This loads the index, if there is one.
         self.machine = self._make_machine(self.table)
         applied = self.table.get(APPLIED)
         assert applied is not None, "checked when it was fetched"

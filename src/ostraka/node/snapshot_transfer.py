@@ -29,7 +29,8 @@ from ostraka.transport.network import Channel
 
 if TYPE_CHECKING:
     from ostraka.node.host import Host
-    from ostraka.storage.table import Pinned, Table
+    from ostraka.storage.backing import Pinned
+    from ostraka.storage.table import Table
 
 MAX_CHUNK_ROWS: Final = 2000  # Rows in one piece at most; reading a row takes about a microsecond.
 CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time after which a piece is requested again.

@@ -179,6 +179,9 @@ class TableSection:
     def peek(self, key: bytes) -> bytes | None:
         return self._table.peek(self._prefix + key)
 
+    def summary(self, key: bytes) -> bytes | None:
+        return self.get(key)
+
     def put(self, key: bytes, value: bytes) -> None:
         self._table.put(self._prefix + key, value)
 

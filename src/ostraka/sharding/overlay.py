@@ -25,6 +25,9 @@ class Overlay:
     def peek(self, key: bytes) -> bytes | None:
         return self.get(key)
 
+    def summary(self, key: bytes) -> bytes | None:
+        return self.get(key)
+
     def put(self, key: bytes, value: bytes) -> None:
         self._written[key] = value
 

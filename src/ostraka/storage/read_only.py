@@ -10,11 +10,13 @@ from typing import Final
 import rocksdict
 
 from ostraka.errors import Corruption, DirectoryInUse, StorageError
+from ostraka.storage.backing import Batch
 from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import LOCK
 from ostraka.storage.families import Families
+from ostraka.storage.indexed import Summaries
 from ostraka.storage.rocks_store import RocksReader
-from ostraka.storage.table import Batch, Copies, Table
+from ostraka.storage.table import Copies, Table
 
 OPENING_ATTEMPTS: Final = 20
 """Maximum number of attempts to open a store. An attempt fails if the member replaces files meanwhile."""
@@ -40,12 +42,25 @@ class ReadOnlyStore(RocksReader):
                     raise StorageError(f"the table in {path} can't be opened: {error}") from error
         super().__init__(path, families)
 
-    def table(self, prefix: bytes, copies: Copies | None = None, find_copy: FindCopy | None = None) -> Table:
+    def table(
+        self,
+        prefix: bytes,
+        copies: Copies | None = None,
+        find_copy: FindCopy | None = None,
+        summaries: Summaries | None = None,
+    ) -> Table:
         """The table of the keys that begin with `prefix`. It can only be read. See `Store.table`."""
-        return Table(self, prefix, 0, copies, find_copy)
+        return Table(self, prefix, 0, copies, find_copy, summaries)
 
     def allows_deferral(self) -> bool:
         """Always False, because only a writable store defers copies."""
+        return False
+
+    def new_index_settings(self) -> bytes | None:
+        """Always None, because only a writable store begins an index."""
+        return None
+
+    def has_spare_room(self) -> bool:
         return False
 
     def reference(self, key: bytes) -> bytes | None:

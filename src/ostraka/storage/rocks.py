@@ -119,6 +119,10 @@ class Compactor:
             and self.backlog() > MEMTABLES_OF_BACKLOG * self._memtable
         )
 
+    def has_spare_room(self) -> bool:
+        """True if the disk is far from full, even after the next compactions."""
+        return shutil.disk_usage(self._path).free > 2 * (self.backlog() + SPARE)
+
     def flushed(self) -> None:
         """Count a flush. After every `FLUSHES_PER_MERGE` flushes, begin to merge small files of the history."""
         self._flushes += 1

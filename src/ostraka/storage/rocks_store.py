@@ -14,19 +14,23 @@ from typing import Any, Final
 import rocksdict
 
 from ostraka.errors import StorageError
+from ostraka.storage.backing import Batch, Pair, Pinned, View, successor
 from ostraka.storage.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.families import Families
+from ostraka.storage.indexed import Summaries, encode_settings
 from ostraka.storage.rocks import MEMTABLE_BYTES, Compacted, Compactor, Flushed, require_known_format, tuned
-from ostraka.storage.table import MARK_BYTES, Batch, Copies, Pair, Pinned, Table, successor, without_prefix
+from ostraka.storage.table import MARK_BYTES, Copies, Table
 
 FORMAT = 2
 """The format of a new store. Format 3 adds references."""
 HISTORY_FORMAT: Final = 4
 """The first format with a column family for the history."""
-NEWEST_FORMAT = 5
-"""The format after `RocksStore.use_newest_format`. It adds deferred copies."""
+DEFERRAL_FORMAT: Final = 5
+"""The first format with deferred copies."""
+NEWEST_FORMAT = 6
+"""The format after `RocksStore.use_newest_format`. It adds indexes."""
 
 _FORMAT_KEY: Final = b"\x00format"
 _MARK_KEY: Final = b"\x00mark"
@@ -34,6 +38,12 @@ _MIB: Final = 1 << 20
 
 MIN_REFERRED_BYTES: Final = 16 << 10
 """Minimum size in bytes of a row whose copy is stored as a reference. Reading such a copy takes two lookups."""
+
+MISSES_BEFORE_INDEX = 1 << 16
+"""See `Backing.misses_before_index`. A table's cache holds about this many small rows."""
+
+INDEX_PAGES = 1 << 14
+"""Number of pages of a new index. With ten million keys, each bucket has 38 of them."""
 
 
 class RocksReader:
@@ -43,6 +53,7 @@ class RocksReader:
         self._path: Final = path
         self._families: Final = families
         self.min_referred_bytes: Final = MIN_REFERRED_BYTES
+        self.misses_before_index: Final = MISSES_BEFORE_INDEX
         self._mark = os.urandom(MARK_BYTES)  # The first bytes of each reference.
         stored = self.read(_MARK_KEY)
         self._has_references = stored is not None
@@ -64,6 +75,9 @@ class RocksReader:
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         return self.rows(_View(self._families), start, stop, reverse)
 
+    def view(self) -> View:
+        return _ReaderView(self, _View(self._families))
+
     def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
         apart = self._families.may_be_apart(start, stop)
         families = self._families.all() if apart else [self._families.common]
@@ -78,6 +92,13 @@ class RocksReader:
         try:
             for pair in view.scan(start, stop, reverse):
                 yield (pair[0], view.row(pair[1][MARK_BYTES:])) if pair[1].startswith(mark) else pair
+        except Exception as error:
+            raise self._failure(error) from error
+
+    def original(self, view: _View, key: bytes) -> bytes:
+        """The row of a view to which another row refers."""
+        try:
+            return view.row(key)
         except Exception as error:
             raise self._failure(error) from error
 
@@ -131,9 +152,14 @@ class RocksStore(RocksReader):
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
 
     def table(
-        self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None
+        self,
+        prefix: bytes,
+        cache_size: int = 0,
+        copies: Copies | None = None,
+        find_copy: FindCopy | None = None,
+        summaries: Summaries | None = None,
     ) -> Table:
-        return Table(self, prefix, cache_size, copies, find_copy)
+        return Table(self, prefix, cache_size, copies, find_copy, summaries)
 
     def use_newest_format(self) -> None:
         if self._format == NEWEST_FORMAT:
@@ -147,7 +173,13 @@ class RocksStore(RocksReader):
             self._flusher.submit(self._flush_db)  # Earlier versions need this row to explain their error.
 
     def allows_deferral(self) -> bool:
-        return self._format == NEWEST_FORMAT
+        return self._format >= DEFERRAL_FORMAT
+
+    def new_index_settings(self) -> bytes | None:
+        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format == NEWEST_FORMAT else None
+
+    def has_spare_room(self) -> bool:
+        return self._rewriting.has_spare_room()
 
     def reference(self, key: bytes) -> bytes | None:
         if self._families.history is None:
@@ -161,7 +193,7 @@ class RocksStore(RocksReader):
         self._flusher.submit(self._flush, done)
 
     def pin(self, prefix: bytes) -> Pinned:
-        return _RocksPinned(self, _View(self._families), prefix)
+        return Pinned(self.view(), prefix)
 
     def drop(self, prefix: bytes) -> None:
         writes, stop = rocksdict.WriteBatch(raw_mode=True), successor(prefix)
@@ -312,21 +344,18 @@ class _View:
         raise _missing(key)
 
 
-class _RocksPinned:
-    """A snapshot of the rows with one prefix."""
+class _ReaderView:
+    """A `backing.View`: it has the original rows instead of references, and raises Ostraka's errors."""
 
-    def __init__(self, reader: RocksReader, view: _View, prefix: bytes) -> None:
+    def __init__(self, reader: RocksReader, view: _View) -> None:
         self._reader: Final = reader
-        self._view: _View | None = view
-        self._prefix: Final = prefix
+        self._view: Final = view
 
-    def scan(self, start: bytes, stop: bytes | None) -> Iterator[Pair]:
-        assert self._view is not None, "released"
-        last = successor(self._prefix) if stop is None else self._prefix + stop
-        return without_prefix(len(self._prefix), self._reader.rows(self._view, self._prefix + start, last))
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        return self._reader.rows(self._view, start, stop, reverse)
 
-    def release(self) -> None:
-        self._view = None
+    def original(self, key: bytes) -> bytes:
+        return self._reader.original(self._view, key)
 
 
 def _first_keys(family: Any, start: bytes, stop: bytes, most: int) -> list[bytes]:

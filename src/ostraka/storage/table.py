@@ -1,32 +1,28 @@
-"""The tables of the state machines, and a store in memory for the simulator.
+"""The tables of the state machines.
 
 A table collects writes until `commit` applies them as one atomic batch. A commit is durable after the next `flush`. A
 crash reverts all tables to the same commit, which is the last flushed one or a later one, because RocksDB also flushes
-by itself. The write-ahead log replays the rest, so RocksDB's own log is off. In a crash, the store in memory loses
-the same data as RocksDB.
+by itself. The write-ahead log replays the rest, so RocksDB's own log is off.
 
 Blocks with a wrong checksum are never served: see `storage.damage`.
 
 A table may have rows that are copies of other rows (`Copies`). For a large copy, only a reference is stored: the
 store's mark, and the key of the original row. The mark is random, so no client can write a value that looks like a
-reference. Small copies may be written later than their original rows: see `storage.deferred`.
+reference. Small copies may be written later than their original rows: see `storage.deferred`, and for large
+tables `storage.indexed`.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
-from functools import partial
 from itertools import islice
 from typing import Final, Protocol
 
-from ostraka.storage.deferred import FIRST_ORIGINAL, ROW_OVERHEAD_BYTES, DeferredRows, FindCopy
-from ostraka.storage.disk import Post
+from ostraka.storage.backing import Backing, Batch, Pair, Pinned, successor, without_prefix
+from ostraka.storage.deferred import FIRST_ORIGINAL, ROW_OVERHEAD_BYTES, ROWS_PER_COMMIT, DeferredRows, FindCopy
+from ostraka.storage.indexed import INDEX_SETTINGS, IndexedRows, Summaries
 from ostraka.storage.rocks import Compacted, Flushed
-
-Pair = tuple[bytes, bytes]
-Batch = dict[bytes, bytes | None]
-"""Values to write by key; None deletes."""
 
 TABLE_DIRECTORY: Final = "table"
 """The store's directory in the data directory of a member."""
@@ -41,25 +37,20 @@ The copy and the original are put in the same commit, with the same `bytes` obje
 changed or deleted before the copy.
 """
 _NOT_CACHED: Final = b"\x00nothing is known here of this key"
-_MEMORY_MARK: Final = b"\xc1 reference to: "  # Not random: simulated clients never write it.
 UNLIMITED: Final = 1 << 62
 """A size above that of any row."""
-
-
-class Pinned(Protocol):
-    """A snapshot of all keys with one prefix."""
-
-    def scan(self, start: bytes, stop: bytes | None) -> Iterator[Pair]: ...
-
-    def release(self) -> None:
-        """Release the snapshot, and the disk space that it holds."""
 
 
 class Store(Protocol):
     """All tables of a process. A prefix may not begin with another prefix, with a zero byte, or with 0xff."""
 
     def table(
-        self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None
+        self,
+        prefix: bytes,
+        cache_size: int = 0,
+        copies: Copies | None = None,
+        find_copy: FindCopy | None = None,
+        summaries: Summaries | None = None,
     ) -> Table:
         """The table of the keys that begin with `prefix`. Its keys are without the prefix.
 
@@ -68,11 +59,12 @@ class Store(Protocol):
         With `find_copy`, the table may defer copies. Then the keys of the original rows must ascend, and each change of
         a copy must have an original row. The original row of a deletion must be kept as long as any earlier original
         row of the same copy is kept.
-        If a table is opened again without `find_copy`, it may show outdated copies.
+        With `summaries`, the table begins an index when it becomes large. It then defers no more copies.
+        If a table is opened again without these arguments, it may show outdated copies, and must not be written.
         """
 
     def use_newest_format(self) -> None:
-        """From now on, store large copies of rows as references and the history in its own files, and defer copies.
+        """From now on, use references for large copies, separate files for the history, deferred copies and indexes.
 
         Afterwards, earlier versions of Ostraka can't open the store. A call during a flush changes nothing, so repeat
         it later. Raises StorageError if disk space or file descriptors are missing. RocksDB may then have done half of
@@ -83,7 +75,7 @@ class Store(Protocol):
         """Make all earlier commits durable."""
 
     def pin(self, prefix: bytes) -> Pinned:
-        """A snapshot of the committed rows with this prefix. If copies are deferred, call `Table.commit_all` first."""
+        """A snapshot of the committed rows with this prefix. Its copies may be outdated: see `Table.pin`."""
 
     def drop(self, prefix: bytes) -> None:
         """Delete all committed rows with this prefix, as one commit."""
@@ -108,31 +100,6 @@ class Store(Protocol):
         """Close the store. Unflushed commits may be lost."""
 
 
-class Backing(Protocol):
-    """The store's interface for its tables. Keys include the prefix."""
-
-    def read(self, key: bytes) -> bytes | None: ...
-    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]: ...
-    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
-        """The first keys with start ≤ key < stop, at most so many. Much faster than `items`."""
-
-    def write(self, batch: Batch, appended: Batch) -> None:
-        """Write both batches atomically. If both have a key, the value in `batch` is stored.
-
-        The keys of `appended` mostly ascend.
-        """
-
-    @property
-    def min_referred_bytes(self) -> int:
-        """Minimum size in bytes of a row whose copy is stored as a reference."""
-
-    def allows_deferral(self) -> bool:
-        """True if tables may defer copies."""
-
-    def reference(self, key: bytes) -> bytes | None:
-        """The reference to the row with this key; None if references are not allowed yet."""
-
-
 class Table:
     """An ordered map from bytes to bytes, under one prefix of a store. Raises Corruption, StorageError."""
 
@@ -143,6 +110,7 @@ class Table:
         cache_size: int,
         copies: Copies | None = None,
         find_copy: FindCopy | None = None,
+        summaries: Summaries | None = None,
     ) -> None:
         """Only a store calls this. Use `Store.table` to get a table."""
         self._prefix: Final = prefix
@@ -150,8 +118,9 @@ class Table:
         self._hot: Batch = {}  # Recently read rows, with the pending writes applied.
         self._hot_size = 0  # Size of `_hot` in bytes. At half the cache size, its rows move to `_warm`.
         self._warm: Batch = {}  # Less recently read rows. They are dropped when `_hot` is full again.
-        self._read: Final = backing.read
-        self._items: Final = backing.items
+        self._backing: Final = backing
+        self._read = backing.read  # An index replaces this function and the next.
+        self._items = backing.items
         self._keys: Final = backing.keys
         self._write: Final = backing.write
         self._pending: Batch = {}
@@ -164,6 +133,11 @@ class Table:
         self._deferred: Final = DeferredRows()  # These rows are neither pending nor cached.
         self._allows_deferral: Final = None if find_copy is None else backing.allows_deferral
         self._stored_first: bytes | None = None  # The stored value of the row `FIRST_ORIGINAL`.
+        self._summaries: Final = summaries
+        self._index: IndexedRows | None = None
+        self._misses = 0  # Number of small copies that were looked up in the store for a change, minus the deletions.
+        if summaries is not None and (settings := self.peek(INDEX_SETTINGS)) is not None:
+            self._use_index(settings)
         if find_copy is not None:
             self._restore_deferred(find_copy)
 
@@ -182,6 +156,19 @@ class Table:
                 self._remember(key, value, _NOT_CACHED)
         return value
 
+    def summary(self, key: bytes) -> bytes | None:
+        """The summary of this copy if the index has it, or else the same as `get`. For a copy that is to be changed."""
+        full = self._prefix + key
+        if self._index is not None:
+            return (None if full in self._pending else self._index.summary(full)) or self.get(key)
+        if (value := self._deferred.rows.get(full)) is not None:
+            return value
+        is_cached = full in self._hot or full in self._warm
+        value = self.get(key)
+        if not is_cached and (value is None or len(value) < self._large_bytes):
+            self._misses += 1
+        return value
+
     def peek(self, key: bytes) -> bytes | None:
         """The same as `get`, but the row is not cached. For rows that are hardly ever read again."""
         key = self._prefix + key
@@ -197,6 +184,8 @@ class Table:
         self._write_later(key, value)
 
     def delete(self, key: bytes) -> None:
+        if self._misses and self._copies is not None and key.startswith(self._copies[0]):
+            self._misses -= 1  # Keys that come and go don't make a table large.
         self._write_later(self._prefix + key, None)
 
     def append(self, key: bytes, value: bytes) -> None:
@@ -217,6 +206,8 @@ class Table:
         deferred = self._deferred
         if deferred.replace(key, value):
             return True
+        if self._index is not None:
+            return False
         before = self._hot.get(key)
         if before is None or key in self._pending:  # The store may lack this key, but `count` reads only the store.
             return False
@@ -313,13 +304,17 @@ class Table:
         for key, row in deferred.take():
             self._pending[key] = row
             self._remember(key, row, _NOT_CACHED)
+        if self._summaries is not None and self._misses >= self._backing.misses_before_index:
+            self._begin_index()
         first = deferred.first_original if deferred.rows else None
         if first != self._stored_first:
             self._pending[self._prefix + FIRST_ORIGINAL] = self._stored_first = first
-        if self._pending or self._appended:
-            if self._large:
-                self._replace_copies()
-            self._write(self._pending, self._appended)
+        if self._pending or self._appended or self.is_refreshing():
+            large = self._replace_copies() if self._large else []
+            if self._index is None:
+                self._write(self._pending, self._appended)
+            else:
+                self._index.write(self._pending, self._appended, set(large))
             self._pending, self._sorted, self._appended = {}, [], {}
 
     def commit_all(self) -> None:
@@ -337,8 +332,47 @@ class Table:
         """True if deferred copies wait for the next commits."""
         return self._deferred.is_writing()
 
-    def _replace_copies(self) -> None:
-        """Replace large pending copies with references to their original rows."""
+    def pin(self) -> Pinned:
+        """Commit all rows, and take a snapshot of them."""
+        self.commit_all()
+        return Pinned(self._backing.view() if self._index is None else self._index.view(), self._prefix)
+
+    def is_refreshing(self) -> bool:
+        """True if scans have found outdated copies, which the next commit refreshes."""
+        return self._index is not None and bool(self._index.refreshed)
+
+    def refresh_copies(self) -> Iterator[None]:
+        """Find all outdated copies, in steps. Commit after each step, so that the store forgets their old values."""
+        if self._index is None or self._copies is None:
+            return
+        start, stop = self._copies[0], successor(self._copies[0])
+        while True:
+            last = None
+            for count, (last, _) in enumerate(self.scan(start, stop), 1):  # noqa: B007
+                if count == ROWS_PER_COMMIT or self._index.has_enough_to_refresh():
+                    break
+            if last is None:
+                return
+            start = last + b"\0"
+            yield
+
+    def _begin_index(self) -> None:
+        """Begin an index with this commit, or first write the deferred copies, because a table can't have both."""
+        settings = self._backing.new_index_settings()
+        if settings is None:
+            return
+        self._deferred.begin_writing()
+        if not self._deferred.rows:
+            self.put(INDEX_SETTINGS, settings)
+            self._use_index(settings)
+
+    def _use_index(self, settings: bytes) -> None:
+        assert self._copies is not None and self._summaries is not None, "only a table with summaries has an index"
+        self._index = index = IndexedRows(self._backing, self._prefix, self._copies[0], self._summaries, settings)
+        self._read, self._items, self._misses = index.read, index.items, 0
+
+    def _replace_copies(self) -> list[bytes]:
+        """Replace large pending copies with references to their original rows. Returns the keys of the large rows."""
         assert self._copies is not None, "only a table with copies notes large rows"
         large, self._large = self._large, []
         copy, original = (self._prefix + start for start in self._copies)
@@ -351,6 +385,7 @@ class Table:
         for key in large:
             if key.startswith(copy) and (found := originals.get(id(pending[key]))) is not None:
                 pending[key] = self._reference(found) or pending[key]
+        return large
 
     def _pending_between(self, first: bytes, last: bytes) -> list[tuple[bytes, bytes | None]]:
         pending, order = self._pending, self._sorted
@@ -366,131 +401,6 @@ class Table:
                 order += added
                 order.sort()
         return [(key, pending[key]) for key in order[bisect_left(order, first) : bisect_left(order, last)]]
-
-
-class MemoryStore:
-    """The store in memory, for the simulator. `crash` reverts it to the last completed flush.
-
-    `post` decides how long a flush takes. Reads and writes can continue meanwhile.
-    """
-
-    def __init__(self, post: Post) -> None:
-        self._post: Final = post
-        self._values: dict[bytes, bytes] = {}
-        self._keys: list[bytes] = []
-        # The values that were overwritten since the last completed flush, and since the start of each flush in flight.
-        self._undo: list[Batch] = [{}]
-        self._begun = 0  # Number of the last flush that began.
-        self._ended = 0  # Number of the last flush that was completed.
-        self._lost = 0  # Number of the last flush that a crash interrupted.
-        self.min_referred_bytes: Final = 200  # Simulations then have both references and deferred copies.
-
-    def table(
-        self, prefix: bytes, cache_size: int = 0, copies: Copies | None = None, find_copy: FindCopy | None = None
-    ) -> Table:
-        return Table(self, prefix, cache_size, copies, find_copy)
-
-    def use_newest_format(self) -> None:
-        """Do nothing, because this store always has references and deferred copies, and has no files."""
-
-    def allows_deferral(self) -> bool:
-        return True
-
-    def reference(self, key: bytes) -> bytes | None:
-        return _MEMORY_MARK + key
-
-    def flush(self, done: Flushed) -> None:
-        self._undo.append({})
-        self._begun += 1
-        self._post(partial(self._flushed, done, self._begun))
-
-    def pin(self, prefix: bytes) -> Pinned:
-        return _MemoryPinned(prefix, list(self.items(prefix, successor(prefix), False)))
-
-    def drop(self, prefix: bytes) -> None:
-        self.write({key: None for key, _ in self.items(prefix, successor(prefix), False)}, {})
-
-    def live_size(self, prefix: bytes) -> int:
-        return sum(len(key) + len(value) for key, value in self.items(prefix, successor(prefix), False))
-
-    def stalled(self) -> bool:
-        return False
-
-    def compact(self, done: Compacted) -> None:
-        self._post(partial(done, None))
-
-    def close(self) -> None:
-        self.crash()
-
-    def crash(self) -> None:
-        """Revert to the last completed flush, and drop the flushes in flight."""
-        self._ended = self._lost = self._begun
-        undo, self._undo = self._undo, [{}]
-        for before in reversed(undo):
-            self._apply(before)
-
-    def copy(self) -> MemoryStore:
-        """A copy with the same rows, all flushed, and without flushes in flight."""
-        other = MemoryStore(self._post)
-        other._values, other._keys = dict(self._values), list(self._keys)
-        return other
-
-    def read(self, key: bytes) -> bytes | None:
-        value = self._values.get(key)
-        return None if value is None else self._resolve(value)
-
-    def _resolve(self, value: bytes) -> bytes:
-        return self._values[value[MARK_BYTES:]] if value.startswith(_MEMORY_MARK) else value
-
-    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        values, keys = self._values, self._keys
-        found = [(key, self._resolve(values[key])) for key in keys[bisect_left(keys, start) : bisect_left(keys, stop)]]
-        return reversed(found) if reverse else iter(found)
-
-    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
-        first = bisect_left(self._keys, start)
-        return self._keys[first : min(first + most, bisect_left(self._keys, stop))]
-
-    def write(self, batch: Batch, appended: Batch) -> None:
-        batch = appended | batch
-        undo = self._undo[-1]
-        for key in batch:
-            if key not in undo:
-                undo[key] = self._values.get(key)
-        self._apply(batch)
-
-    def _apply(self, batch: Batch) -> None:
-        values, keys = self._values, self._keys
-        for key, value in batch.items():
-            if value is not None:
-                if key not in values:
-                    insort(keys, key)
-                values[key] = value
-            elif key in values:
-                del values[key]
-                del keys[bisect_left(keys, key)]
-
-    def _flushed(self, done: Flushed, number: int) -> None:
-        if number > self._ended:
-            del self._undo[: number - self._ended]
-            self._ended = number
-        if number > self._lost:
-            done(None)
-
-
-class _MemoryPinned:
-    def __init__(self, prefix: bytes, rows: list[Pair]) -> None:
-        self._prefix: Final = prefix
-        self._rows = rows
-
-    def scan(self, start: bytes, stop: bytes | None) -> Iterator[Pair]:
-        rows, prefix = self._rows, self._prefix
-        first = bisect_left(rows, (prefix + start,))
-        last = len(rows) if stop is None else bisect_left(rows, (prefix + stop,))
-        return without_prefix(len(prefix), iter(rows[first:last]))
-
-    def release(self) -> None:
-        self._rows = []
 
 
 def _with_newer(rows: Iterator[Pair], newer: dict[bytes, bytes]) -> Iterator[Pair]:
@@ -515,16 +425,3 @@ def _merge(rows: Iterator[Pair], pending: list[tuple[bytes, bytes | None]], reve
     for name, value in pending[at:]:
         if value is not None:
             yield name, value
-
-
-def without_prefix(length: int, rows: Iterator[Pair]) -> Iterator[Pair]:
-    """These rows, without the first `length` bytes of their keys."""
-    for key, value in rows:
-        yield key[length:], value
-
-
-def successor(prefix: bytes) -> bytes:
-    """The first key after all keys that begin with `prefix`."""
-    assert prefix and prefix[0] < 0xFF, f"prefix {prefix!r}: must not be empty, nor begin with 0xff"
-    shortened = prefix.rstrip(b"\xff")
-    return shortened[:-1] + bytes([shortened[-1] + 1])

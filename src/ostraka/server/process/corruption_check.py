@@ -26,7 +26,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.services.member import Member
-from ostraka.storage.table import Pair, Pinned
+from ostraka.storage.backing import Pair, Pinned
 
 ROWS_PER_STEP: Final = 500
 """Number of rows that are hashed in one step, which takes about a millisecond."""

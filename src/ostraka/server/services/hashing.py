@@ -19,7 +19,7 @@ from ostraka.errors import StorageError
 from ostraka.model.requests import Request
 from ostraka.server.services.calls import PendingCall, Tally, finish, parse_request, refuse
 from ostraka.server.services.member import Member
-from ostraka.storage.table import Pair, Pinned
+from ostraka.storage.backing import Pair, Pinned
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.server import Router, ServerCall
 

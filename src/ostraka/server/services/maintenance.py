@@ -195,10 +195,13 @@ class Maintenance:
             if isinstance(failure, StorageError):
                 self.member.host.fail(failure)
 
-        try:
-            self.member.host.compact(done)
-        except Overloaded as refused:
-            done(refused)
+        def compact() -> None:
+            try:
+                self.member.host.compact(done)
+            except Overloaded as refused:
+                done(refused)
+
+        self.member.group.refresh_copies(compact)
 
 
 class _AlarmCall(PendingCall):

@@ -37,7 +37,7 @@ from ostraka.server.auth.access import AccessControl
 from ostraka.server.services.calls import PendingCall, Tally, answer, refuse
 from ostraka.server.services.member import Member
 from ostraka.server.services.range_counts import RangeCounts
-from ostraka.storage.table import Pair, Pinned
+from ostraka.storage.backing import Pair, Pinned
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.connection import Connection
 from ostraka.transport.http2.errors import Status
@@ -325,6 +325,9 @@ class _RangeRead:
             self._member.host.fail(failure)
             refuse(self.call, self.tally, SERVER_STOPPED)
             return False
+        finally:
+            if self._member.group.table.is_refreshing():
+                self._member.host.commit_later(self._member.group)
         self.cost = ROWS_PER_TURN
         return True
 

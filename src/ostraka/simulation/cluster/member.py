@@ -29,7 +29,8 @@ from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VE
 from ostraka.simulation.tools.trace import Started
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table import UNLIMITED
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -46,6 +47,10 @@ Image = tuple[dict[str, tuple[int, bytes]], MemoryStore]
 def peer_url(node: NodeId) -> str:
     """The peer URL of a simulated node. No server listens at this URL."""
     return f"http://n{node}:2380"
+
+
+MISSES_BEFORE_INDEX: Final = 2
+"""Number of changed keys after which the table of a simulated member counts as large."""
 
 
 class _ObservedDatabase(Database):
@@ -103,7 +108,7 @@ class Member:
         self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
         self.computer: Final = Computer(world, node, world.dice(f"loop of n{node}"))
         self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))
-        self.store = MemoryStore(self._flush)
+        self.store = self._new_store()
         self.table_is_damaged = False  # True: the next process detects the damage, and starts with an empty table.
         self.group: Group | None = None  # The consensus group of the running process.
         self.host: Host | None = None
@@ -147,7 +152,7 @@ class Member:
         endpoint = self._world.network.endpoint(computer, process, disk)
         if self.table_is_damaged:
             self._world.note(f"n{self.node}: the table is damaged")
-            self.table_is_damaged, self.store = False, MemoryStore(self._flush)
+            self.table_is_damaged, self.store = False, self._new_store()
         dice = Random(f"{self._world.seed}:node n{self.node}, life {computer.life}")
         try:
             host = Host(
@@ -223,6 +228,10 @@ class Member:
             self._world.make_application,
         )
 
+    def _new_store(self) -> MemoryStore:
+        """An empty store. Every second member soon begins an index, so tables with and without one are compared."""
+        return MemoryStore(self._flush, UNLIMITED if self.id % 2 else MISSES_BEFORE_INDEX)
+
     def _flush(self, callback: Callable[[], None]) -> None:
         """Flush the table after a random delay."""
         delay: Duration = MILLISECOND + roll(self._flush_dice, 20 * MILLISECOND)
@@ -264,7 +273,7 @@ class Member:
         """Crash the process, and replace the disk by an empty one."""
         self.crash()
         self._original_disk = (self.disk, self.store)
-        self.disk, self.store = SimulatedDisk(self.computer, self._flush_dice), MemoryStore(self._flush)
+        self.disk, self.store = SimulatedDisk(self.computer, self._flush_dice), self._new_store()
 
     def return_disk(self) -> None:
         """Put the original disk back. No process may be running, except one that is crashing."""

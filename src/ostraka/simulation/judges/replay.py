@@ -90,7 +90,9 @@ class Replay:
                 self._request(request, reply)
         changes = [_as_event(change) for change in outcome.changes]
         expected = reference.events[before:]
-        assert changes == expected, f"entry {entry.index} has the changes {changes}, but the reference model {expected}"
+        assert len(changes) == len(expected) and all(map(_is_same_change, changes, expected)), (
+            f"entry {entry.index} has the changes {changes}, but the reference model {expected}"
+        )
         self._after.append(_Revisions(reference.revision, reference.compacted, self._auth))
 
     def revision_at(self, index: Index) -> int:
@@ -192,6 +194,13 @@ class Replay:
             assert done.revision == self._reference.revision, (
                 f"{done}, but the reference model is at {self._reference.revision}"
             )
+
+
+def _is_same_change(found: tuple[int, bytes, Any, Any], expected: tuple[int, bytes, Any, Any]) -> bool:
+    """True if both are equal. Of the key before a put, `found` may have only a summary: see `model.machine.Change`."""
+    revision, key, old, new = expected
+    summary = None if old is None else msgspec.structs.replace(old, key=b"", value=b"")
+    return found == expected or (new is not None and found == (revision, key, summary, new))
 
 
 def _as_event(change: Change) -> tuple[int, bytes, Any, Any]:

@@ -30,7 +30,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.storage.table import MemoryStore
+from ostraka.storage.memory_store import MemoryStore
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World

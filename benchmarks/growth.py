@@ -1,0 +1,125 @@
+"""Compares the CPU time of a put in a small cluster with that in a cluster with more keys, watchers or members.
+
+    build/compiled/bin/python benchmarks/growth.py keys|watchers|members [--size N] [--rounds 30]
+
+Both clusters run all the time. In each round, 64 callers overwrite random keys in one cluster, and then in the other.
+So changes of the machine's speed affect both alike. The CPU time includes all work between the rounds, such as
+RocksDB's compactions. The small cluster has three members, 10,000 keys and one watcher of another key.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import signal
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, replace
+
+from filling import VALUES
+from versus.cluster import Cluster
+from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, build
+from versus.main import FIRST_LOAD, bench_directory, find_ostraka, positive_int, stop_on_signal
+from versus.usage import cpu_us, describe_machine, memory_kib
+
+from ostraka.client import AsyncClient, Put
+
+SIZES = {"keys": 10_000_000, "watchers": 1000, "members": 7}
+ROUND_SECONDS = 3.0
+WARMUP_ROUNDS = 5
+PUTS_PER_TRANSACTION = 100
+FILLING_CALLERS = 8
+
+
+@dataclass(frozen=True)
+class Shape:
+    keys: int = KEYS
+    watchers: int = 1
+    members: int = 3
+
+
+class Loaded:
+    """A running cluster, and its load."""
+
+    def __init__(self, shape: Shape, cluster: Cluster, client: AsyncClient, driver: Driver) -> None:
+        self.shape = shape
+        self._nodes = cluster.nodes
+        self._client = client
+        self._driver = replace(driver, most_keys=shape.keys, most_bytes=shape.keys * VALUE_BYTES)
+
+    async def fill(self) -> None:
+        """Write each key of the load once."""
+        starts = iter(range(0, self.shape.keys, PUTS_PER_TRANSACTION))
+
+        async def write() -> None:
+            for start in starts:
+                numbers = range(start, min(start + PUTS_PER_TRANSACTION, self.shape.keys))
+                puts = [Put(b"bench/%08d" % number, VALUES[number % len(VALUES)]) for number in numbers]
+                await self._client.txn().then(*puts).commit()
+
+        await asyncio.gather(*(write() for _ in range(FILLING_CALLERS)))
+
+    async def watch(self, number: int) -> None:
+        async for _ in self._client.watch(f"other/{number}"):
+            pass
+
+    async def run_round(self) -> None:
+        sample = await asyncio.to_thread(self._driver.measure, "ostraka", FIRST_LOAD, 1, self._nodes)
+        if sample.void:
+            raise LoadFailed(sample.void)
+
+    async def usage(self) -> tuple[int, int]:
+        """The number of writes so far, and the CPU time of all members in µs."""
+        revision = (await self._client.put("revision", b"")).revision
+        return revision, sum(cpu_us(node.process.pid) for node in self._nodes)
+
+    def memory_mib(self) -> int:
+        """The largest peak memory of a member."""
+        return max(memory_kib(node.process.pid)[1] for node in self._nodes) >> 10
+
+
+async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
+    """Start and fill a cluster. The stack stops it."""
+    cluster = stack.enter_context(Cluster(find_ostraka(), bench_directory(), shape.members))
+    client = await stack.enter_async_context(AsyncClient([cluster.nodes[0].client_url], timeout=60))
+    loaded = Loaded(shape, cluster, client, driver)
+    await loaded.fill()
+    for number in range(shape.watchers):
+        stack.callback(asyncio.create_task(loaded.watch(number)).cancel)
+    return loaded
+
+
+async def alternate(clusters: list[Loaded], rounds: int) -> None:
+    """Load the clusters in turn. Each goes first in every second round."""
+    for number in range(rounds):
+        for each in reversed(clusters) if number % 2 else clusters:
+            await each.run_round()
+
+
+async def compare(large: Shape, rounds: int) -> None:
+    print(describe_machine(bench_directory()), flush=True)
+    driver = Driver(build(bench_directory()), ROUND_SECONDS, warmup=0.1)
+    async with AsyncExitStack() as stack:
+        clusters = [await start(shape, driver, stack) for shape in (large, Shape())]
+        await alternate(clusters, WARMUP_ROUNDS)
+        before = [await each.usage() for each in clusters]
+        await alternate(clusters, rounds)
+        costs = []
+        for each, (first, began) in zip(clusters, before, strict=True):
+            last, ended = await each.usage()
+            costs.append((ended - began) / (last - first) / each.shape.members)
+            print(f"{each.shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {each.memory_mib()} MiB")
+        print(f"In the larger cluster, a put costs each member {costs[0] / costs[1]:.2f} times as much.")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("more", choices=SIZES, help="what the larger cluster has more of")
+    parser.add_argument("--size", type=positive_int, help=f"their number; by default {SIZES}")
+    parser.add_argument("--rounds", type=positive_int, default=30, help=f"rounds of {ROUND_SECONDS:.0f} seconds (30)")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, stop_on_signal)
+    asyncio.run(compare(Shape(**{options.more: options.size or SIZES[options.more]}), options.rounds))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,86 @@
+"""The interface between a table and its store, and snapshots of rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, Protocol
+
+Pair = tuple[bytes, bytes]
+Batch = dict[bytes, bytes | None]
+"""Values to write by key; None deletes."""
+
+
+class View(Protocol):
+    """The rows of a store at one moment. Keys include the prefix."""
+
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]: ...
+    def original(self, key: bytes) -> bytes:
+        """The original row of a copy. Raises Corruption if it is missing."""
+
+
+class Backing(Protocol):
+    """The store's interface for its tables. Keys include the prefix."""
+
+    def read(self, key: bytes) -> bytes | None: ...
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]: ...
+    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
+        """The first keys with start ≤ key < stop, at most so many. Much faster than `items`."""
+
+    def write(self, batch: Batch, appended: Batch) -> None:
+        """Write both batches atomically. If both have a key, the value in `batch` is stored.
+
+        The keys of `appended` mostly ascend.
+        """
+
+    @property
+    def min_referred_bytes(self) -> int:
+        """Minimum size in bytes of a row whose copy is stored as a reference."""
+
+    def allows_deferral(self) -> bool:
+        """True if tables may defer copies."""
+
+    def reference(self, key: bytes) -> bytes | None:
+        """The reference to the row with this key; None if references are not allowed yet."""
+
+    def view(self) -> View:
+        """The rows as they are now, regardless of later writes."""
+
+    @property
+    def misses_before_index(self) -> int:
+        """Number of copies that a table must look up in the store to change them, before it begins an index."""
+
+    def new_index_settings(self) -> bytes | None:
+        """The settings for a new index; None if an index is not allowed yet. See `storage.indexed`."""
+
+    def has_spare_room(self) -> bool:
+        """True if the store has room for writes that are not necessary."""
+
+
+class Pinned:
+    """A snapshot of all keys with one prefix."""
+
+    def __init__(self, view: View, prefix: bytes) -> None:
+        self._view: View | None = view
+        self._prefix: Final = prefix
+
+    def scan(self, start: bytes, stop: bytes | None) -> Iterator[Pair]:
+        assert self._view is not None, "released"
+        last = successor(self._prefix) if stop is None else self._prefix + stop
+        return without_prefix(len(self._prefix), self._view.items(self._prefix + start, last, False))
+
+    def release(self) -> None:
+        """Release the snapshot, and the disk space that it holds."""
+        self._view = None
+
+
+def without_prefix(length: int, rows: Iterator[Pair]) -> Iterator[Pair]:
+    """These rows, without the first `length` bytes of their keys."""
+    for key, value in rows:
+        yield key[length:], value
+
+
+def successor(prefix: bytes) -> bytes:
+    """The first key after all keys that begin with `prefix`."""
+    assert prefix and prefix[0] < 0xFF, f"prefix {prefix!r}: must not be empty, nor begin with 0xff"
+    shortened = prefix.rstrip(b"\xff")
+    return shortened[:-1] + bytes([shortened[-1] + 1])

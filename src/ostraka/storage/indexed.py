@@ -1,0 +1,156 @@
+"""Indexed copies: in a large table, changing a key neither reads nor writes its present row.
+
+Each change of a key appends an original row to the history, and replaces the copy of that row (`table.Copies`). Among
+millions of copies, it takes long to find the old one, and to merge the new one into the store's files. So a large table
+keeps a summary of each small copy in memory (`storage.key_index`). The summary names the original row, and has all that
+the next change needs. A change then replaces only the summary, and the stored copy becomes outdated.
+
+Reads of an indexed key return the original row. A scan needs a lookup for each outdated copy, so the next commit
+refreshes these copies. The store always has exactly the existing keys.
+
+Evidence: tests/storage/test_indexed.py; docs/decisions/0020-large-tables-have-an-index.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Final
+from weakref import WeakSet
+
+import msgspec
+
+from ostraka.errors import StorageError
+from ostraka.storage.backing import Backing, Batch, Pair, View, successor
+from ostraka.storage.key_index import KeyIndex
+
+INDEX_SETTINGS: Final = b"\0index"
+"""Key of the row with the index's salt and number of pages. A table without this row has no index."""
+
+INDEX_LOG: Final = b"\0index "
+"""Prefix of the rows of the index's log. The number of the record follows."""
+
+MAX_REFRESHED_BYTES = 1 << 20
+"""Size in bytes of the outdated copies that one commit refreshes. Scans don't collect more of them."""
+
+_decode_settings: Final = msgspec.msgpack.Decoder(tuple[bytes, int]).decode
+
+Summaries = tuple[Callable[[bytes], bytes], Callable[[bytes], bytes]]
+"""Two functions. The first returns the summary of a copy, which has 1 to 255 bytes. The second takes a copy or its
+summary, and returns the key of the original row."""
+
+
+def encode_settings(salt: bytes, pages: int) -> bytes:
+    """The value of the row `INDEX_SETTINGS`."""
+    return msgspec.msgpack.encode((salt, pages))
+
+
+class IndexedRows:
+    """The committed rows of a table that has an index. Keys include the table's prefix, as in a `Backing`."""
+
+    def __init__(self, backing: Backing, prefix: bytes, copies: bytes, summaries: Summaries, settings: bytes) -> None:
+        """Load the index. `copies`: the prefix of the copies within the table."""
+        self._backing: Final = backing
+        self._prefix: Final = prefix
+        self._copies: Final = prefix + copies
+        self._name: Final = len(self._copies)  # The offset of the part of a copy's key that the index uses.
+        self._summarize, self._original_key = summaries
+        self._log: Final = prefix + INDEX_LOG
+        rows = backing.items(self._log, successor(self._log), False)
+        log = ((int.from_bytes(key[len(self._log) :]), record) for key, record in rows)
+        self._index: Final = KeyIndex(*_decode_settings(settings), log)
+        self._views: Final[WeakSet[_IndexedView]] = WeakSet()
+        self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
+        self._refreshed_bytes = 0
+        self._is_ahead = False  # True while the index has changes that the store lacks; stays true after an error.
+
+    def summary(self, key: bytes) -> bytes | None:
+        """The summary of this copy, or None if the index lacks it."""
+        return self._index.get(key[self._name :]) if key.startswith(self._copies) else None
+
+    def read(self, key: bytes) -> bytes | None:
+        """The row with this key, or None."""
+        summary = self.summary(key)
+        if summary is None:
+            return self._backing.read(key)
+        self._require_consistent()
+        original = self._prefix + self._original_key(summary)
+        return self._backing.read(original) or self._backing.view().original(original)  # The latter raises Corruption.
+
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        """The rows between these keys, as they are now."""
+        may_have_copies = start < successor(self._copies) and self._copies < stop
+        return (self.view() if may_have_copies else self._backing).items(start, stop, reverse)
+
+    def view(self) -> View:
+        """The rows as they are now, regardless of later commits."""
+        self._require_consistent()
+        view = _IndexedView(self, self._backing.view())
+        self._views.add(view)
+        return view
+
+    def write(self, batch: Batch, appended: Batch, large: Collection[bytes]) -> None:
+        """Write both batches atomically, together with the changes of the index. `large`: keys not to be indexed."""
+        self._require_consistent()
+        self._is_ahead = True
+        rows = self._take_refreshed()
+        previous: Batch = {}
+        for key, row in batch.items():
+            if key.startswith(self._copies):
+                summary = None if row is None or key in large else self._summarize(row)
+                previous[key] = before = self._index.replace(key[self._name :], summary)
+                if before is not None and summary is not None:
+                    continue
+            rows[key] = row
+        for number, record in self._index.take_records().items():
+            rows[self._log + number.to_bytes(8)] = record
+        for view in self._views:
+            view.keep(previous)
+        self._backing.write(rows, appended)
+        self._is_ahead = False
+
+    def _take_refreshed(self) -> Batch:
+        """The refreshed copies to write. Those whose keys have left the index must not replace newer rows."""
+        refreshed, self.refreshed, self._refreshed_bytes = self.refreshed, {}, 0
+        if refreshed and not self._backing.has_spare_room():
+            return {}
+        return {key: row for key, row in refreshed.items() if self.summary(key) is not None}
+
+    def current(self, key: bytes, stored: bytes, summary: bytes, view: View) -> bytes:
+        """The stored copy if it matches this summary, or else the original row from the view."""
+        original = self._original_key(summary)
+        if original == self._original_key(stored):
+            return stored
+        row = view.original(self._prefix + original)
+        if not self.has_enough_to_refresh():
+            self.refreshed[key] = row
+            self._refreshed_bytes += len(row)
+        return row
+
+    def has_enough_to_refresh(self) -> bool:
+        """True if scans collect no more outdated copies until the next commit."""
+        return self._refreshed_bytes >= MAX_REFRESHED_BYTES
+
+    def _require_consistent(self) -> None:
+        if self._is_ahead:
+            raise StorageError("an error has interrupted a commit, so the table can't be used any more")
+
+
+class _IndexedView:
+    """A view of the store, and of the index at the same moment."""
+
+    def __init__(self, rows: IndexedRows, stored: View) -> None:
+        self._rows: Final = rows
+        self._stored: Final = stored
+        self._summaries: Final[Batch] = {}  # The summaries of that moment, for the keys that have changed since.
+        self.original: Final = stored.original
+
+    def keep(self, previous: Batch) -> None:
+        """Keep these summaries, which a commit has replaced."""
+        for key, summary in previous.items():
+            self._summaries.setdefault(key, summary)
+
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        rows, kept, stored = self._rows, self._summaries, self._stored
+        for key, row in stored.items(start, stop, reverse):
+            summary = kept[key] if key in kept else rows.summary(key)
+            yield key, row if summary is None else rows.current(key, row, summary, stored)

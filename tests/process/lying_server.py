@@ -14,13 +14,14 @@ from ostraka.model.ids import MILLISECOND
 from ostraka.node import host
 from ostraka.server.process import server
 from ostraka.server.process.config import ServerConfig
-from ostraka.storage import deferred
+from ostraka.storage import deferred, rocks_store
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
 from ostraka.storage.rocks_store import RocksStore
 
 LEFT_OUT = "OSTRAKA_TEST_LEFT_OUT"
 COMPACTS = "OSTRAKA_TEST_COMPACTS"
 KEEPS_DEFERRED = "OSTRAKA_TEST_KEEPS_DEFERRED"
+BEGINS_INDEX = "OSTRAKA_TEST_BEGINS_INDEX"
 SEGMENT_SIZE = 16 << 10
 
 
@@ -70,4 +71,6 @@ if __name__ == "__main__":
     shrink(COMPACTS in os.environ)
     if KEEPS_DEFERRED in os.environ:  # A flush then leaves outdated copies, as it does in a large table.
         deferred.ROWS_PER_COMMIT = 0
+    if BEGINS_INDEX in os.environ:  # The first put then begins a small index.
+        rocks_store.MISSES_BEFORE_INDEX, rocks_store.INDEX_PAGES = 1, 2
     sys.exit(main())

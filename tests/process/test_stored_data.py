@@ -13,10 +13,12 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.cli.cluster import Cluster
-from ostraka.database.mvcc import decode_pair
+from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.state_location import Descriptor
+from ostraka.storage.backing import successor
 from ostraka.storage.deferred import FIRST_ORIGINAL
+from ostraka.storage.indexed import INDEX_LOG, INDEX_SETTINGS
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.rocks_store import FORMAT, NEWEST_FORMAT
 from ostraka.storage.table import TABLE_DIRECTORY
@@ -26,7 +28,7 @@ from tests.process.stored.make import ask
 from tests.process.test_recover import has_newest_format
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {"5ef2a39": 2, "2612f77": 2, "8334091": 2, "0aa8a0c": 3, "6f7f7b1": 4, "8b53f35": 5}
+TABLE_FORMATS = {"5ef2a39": 2, "2612f77": 2, "8334091": 2, "0aa8a0c": 3, "6f7f7b1": 4, "8b53f35": 5, "623c4dd": 6}
 """The format of the table that each version has made with Raft."""
 
 
@@ -91,9 +93,21 @@ def test_the_stored_table_of_format_5_has_an_outdated_copy(tmp_path: Path) -> No
         assert b"last" in [decode_pair(row).value for _, row in table.scan(b"h", b"i")]
 
 
-@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c", "6f7f7b1"])
+def test_the_stored_table_of_format_6_has_an_index_and_an_outdated_copy(tmp_path: Path) -> None:
+    """The log does not repeat the key's last change, so a member must find it with the index."""
+    with open_table("623c4dd", tmp_path / "table") as store:
+        prefix = Descriptor().prefix(DEFAULT_GROUP)
+        table, indexed = store.table(prefix), store.table(prefix, COPIES, find_copy, SUMMARIES)
+        assert table.get(INDEX_SETTINGS) is not None and table.get(FIRST_ORIGINAL) is None
+        first_record, _ = next(table.scan(INDEX_LOG, successor(INDEX_LOG)))
+        assert first_record > INDEX_LOG + bytes(8), "the oldest records are deleted, so a start needs the pages"
+        assert decode_pair(table.get(b"cchanged")).value == b"x"
+        assert decode_pair(indexed.get(b"cchanged")).value == b"last"
+
+
+@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c", "6f7f7b1", "8b53f35"])
 def test_the_history_survives_the_change_of_the_table_format(version: str, tmp_path: Path) -> None:
-    """The tables of these versions have the formats 2, 3 and 4."""
+    """The tables of these versions have the formats 2, 3, 4 and 5."""
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
         shutil.copytree(STORED / version / "raft" / "data", node.data)

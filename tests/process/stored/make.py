@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from ostraka.cli.cluster import Cluster, Node
-from tests.process.lying_server import COMPACTS, KEEPS_DEFERRED
+from tests.process.lying_server import BEGINS_INDEX, COMPACTS, KEEPS_DEFERRED
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
 NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new")
@@ -66,7 +66,7 @@ def write_large(node: Node) -> None:
 
 
 def main(consensus: str, directory: Path) -> None:
-    os.environ[COMPACTS] = os.environ[KEEPS_DEFERRED] = "yes"
+    os.environ[COMPACTS] = os.environ[KEEPS_DEFERRED] = os.environ[BEGINS_INDEX] = "yes"
     with tempfile.TemporaryDirectory() as scratch:
         cluster = Cluster(Path(scratch), 1, consensus=consensus, command=SERVER)
         with cluster:

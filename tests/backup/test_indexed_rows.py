@@ -1,0 +1,55 @@
+"""`ostraka recover` and backups of a table whose index is newer than its stored rows."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ostraka.backup.contents import open_backup
+from ostraka.backup.export import backup, read_state
+from ostraka.cli.__main__ import main
+from ostraka.database.commands import Compact, DeleteRange, Put
+from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.node.state_location import Descriptor
+from ostraka.storage import rocks_store
+from ostraka.storage.indexed import INDEX_SETTINGS
+from ostraka.storage.table import TABLE_DIRECTORY
+from tests.backup.test_recover import NEWEST, values, write
+from tests.backup.test_restore import restored
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase
+
+
+@pytest.fixture
+def with_outdated_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The data directory of a member that has ended with outdated rows. Its keys and values are `NEWEST`."""
+    monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", 1)
+    monkeypatch.setattr(rocks_store, "INDEX_PAGES", 2)
+    directory, prefix = tmp_path / "n1", Descriptor().prefix(DEFAULT_GROUP)
+    write(directory, LocalDatabase(DictTable()))
+    store = rocks_store.RocksStore(directory / TABLE_DIRECTORY, lambda callback: None)
+    store.use_newest_format()
+    database = LocalDatabase(store.table(prefix, 1 << 20, COPIES, find_copy, SUMMARIES))
+    puts = [Put(key, value) for value in (b"1", b"2") for key in (b"again", b"changed", b"gone")]
+    for command in (*puts, DeleteRange(b"again"), DeleteRange(b"gone"), Put(b"again", b"3"), Compact(8)):
+        database.do(command)
+        database.table.commit()
+    assert decode_pair(store.read(prefix + b"cchanged")).value == b"1" and store.read(prefix + INDEX_SETTINGS)
+    store.close()
+    return directory
+
+
+def test_outdated_rows_are_recovered_with_their_newest_values(with_outdated_rows, tmp_path):
+    """The new table gets no part of the index."""
+    assert main(["recover", str(with_outdated_rows), "--data-dir", str(tmp_path / "new")]) == 0
+    table = read_state(tmp_path / "new" / TABLE_DIRECTORY).table
+    assert values(LocalDatabase(table)) == NEWEST
+    assert [key for key, _ in table.scan(b"", None) if key.startswith(INDEX_SETTINGS)] == []
+
+
+def test_a_backup_has_the_newest_values_of_outdated_rows(with_outdated_rows, tmp_path):
+    file = tmp_path / "backup.db"
+    file.write_bytes(b"".join(backup(read_state(with_outdated_rows / TABLE_DIRECTORY))))
+    assert values(restored(open_backup(file))) == NEWEST

@@ -1,0 +1,190 @@
+"""Indexed rows on a small cluster: commands, pins, snapshots, restarts and refreshing."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from ostraka.database import commands as c
+from ostraka.model.engine import Settings
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.node import group
+from ostraka.storage import indexed
+from ostraka.storage.indexed import INDEX_SETTINGS
+from ostraka.storage.memory_store import MemoryStore
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase
+
+from .small_cluster import Cluster, Node
+from .test_deferred_rows import KEYS, NEW, OLD, served, stored, values
+
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+
+
+class IndexedCluster(Cluster):
+    """A cluster whose tables begin an index with their first put."""
+
+    def start(self, number, files=None, store=None, voters=(1, 2, 3)):
+        return super().start(number, files, store or MemoryStore(self.loop.call_soon, 1), voters)
+
+    def outdate(self) -> Node:
+        """Store the values `OLD`, and put the values `NEW`. Returns the leader."""
+        for pairs in (OLD, NEW):
+            for key, value in pairs.items():
+                self.do(c.Put(key, value))
+            self.wait(0.1)
+        leader = self.leader(DEFAULT_GROUP)
+        assert values(stored(leader)) == OLD and INDEX_SETTINGS in stored(leader)
+        return leader
+
+    def flush(self) -> None:
+        for node in self.nodes.values():
+            node.host.flush(lambda: None)
+        self.wait(0.1)
+
+
+@pytest.fixture(autouse=True)
+def no_cache(monkeypatch):
+    """Each read then needs the index or the store."""
+    monkeypatch.setattr(group, "TABLE_CACHE_BYTES", 0)
+
+
+def with_short_logs() -> IndexedCluster:
+    """A cluster whose logs can't fill an empty table."""
+    cluster = IndexedCluster(settings=Settings(tail=1, compact_every=1), segment_size=500)
+    for _ in range(30):
+        cluster.do(c.DeleteRange(b"none"))
+    cluster.flush()
+    return cluster
+
+
+def random_command(chance: Random, revision: int) -> c.Command:
+    """A command for a database with this revision."""
+    key, other = chance.sample(KEYS, 2)
+    value, lease = chance.randbytes(chance.choice([1, 1, 1, 1, 300])), chance.choice([0, 1, 2])
+    past = chance.randint(max(1, revision - 15), revision)
+    weights = {
+        c.Put(key, value, lease): 20,
+        c.Put(key, value, lease, prev_kv=True): 3,
+        c.Put(key, lease=lease, ignore_value=True): 3,
+        c.Put(key, value, ignore_lease=True): 3,
+        c.Txn(success=(c.Put(key, value, lease), c.Put(other, value, prev_kv=True), c.Range(**EVERYTHING))): 2,
+        c.DeleteRange(key, prev_kv=True): 2,
+        c.Range(key): 2,
+        c.Range(key, revision=past): 2,
+        c.Range(**EVERYTHING): 1,
+        c.Range(**EVERYTHING, revision=past): 2,
+        c.Range(key, b"\0", count_only=True): 1,
+        c.LeaseGrant(lease or 1, 1000): 4,
+        c.LeaseRevoke(lease or 1): 1,
+        c.Compact(past): 1,
+    }
+    return chance.choices(list(weights), list(weights.values()))[0]
+
+
+@pytest.mark.parametrize(("seed", "cache_bytes"), [(0, 0), (1, 0), (2, 2000), (3, 1 << 20)])
+def test_commands_have_the_same_replies_and_rows_as_without_an_index(seed, cache_bytes, monkeypatch):
+    monkeypatch.setattr(group, "TABLE_CACHE_BYTES", cache_bytes)
+    chance, cluster, reference = Random(seed), IndexedCluster(), LocalDatabase(DictTable())
+    reference.do(c.ClusterVersion(c.COMMAND_VERSION))
+    leader, outdated = cluster.leader(DEFAULT_GROUP), 0
+    for _ in range(250):
+        command = random_command(chance, reference.read(key=b"a").revision)
+        assert cluster.do(command) == reference.do(command), command
+        if chance.random() < 0.7:
+            leader.default.commit_table()
+            outdated += values(stored(leader)) != values(dict(reference.table.scan(b"c", b"d")))
+    assert outdated > 50 and INDEX_SETTINGS in stored(leader)
+    cluster.wait(0.1)
+    for node in cluster.nodes.values():  # The present rows, the history, and the keys of the leases.
+        assert list(node.default.pin().scan(b"c", b"l")) == list(reference.table.scan(b"c", b"l"))
+
+
+def test_a_put_moves_an_indexed_key_to_another_lease():
+    cluster = IndexedCluster()
+    leader = cluster.outdate()
+    moves = [c.Put(key, b"2", lease) for lease in (1, 2) for key in (b"a", b"b")]
+    for command in (c.LeaseGrant(1, 60), c.LeaseGrant(2, 60), *moves, c.Put(b"b", b"3"), c.LeaseRevoke(1)):
+        cluster.do(command)
+        leader.default.commit_table()
+    assert values(stored(leader)) == OLD and served(leader) == NEW | {b"a": b"2", b"b": b"3"}
+    cluster.do(c.LeaseRevoke(2))
+    assert served(leader) == {key: NEW[key] for key in KEYS[2:]} | {b"b": b"3"}
+
+
+def test_a_pin_has_the_newest_rows():
+    assert values(dict(IndexedCluster().outdate().default.pin().scan(b"", None))) == NEW
+
+
+def test_a_restarted_member_loads_the_index():
+    """The puts were flushed, so the log does not repeat them."""
+    cluster = IndexedCluster()
+    number = cluster.outdate().number % 3 + 1
+    cluster.flush()
+    node = cluster.restart(number)
+    assert values(stored(node)) == OLD and served(node) == NEW
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_snapshot_with_outdated_rows_is_installed_with_its_index(restarts):
+    """The receiver would never begin an index by itself."""
+    cluster = with_short_logs()
+    leader = cluster.outdate()
+    number = leader.number % 3 + 1
+    cluster.do(c.Compact(leader.default.query(c.Range(b"a")).revision))
+    node = cluster.start(number, cluster.kill(number).disk.files, MemoryStore(cluster.loop.call_soon))
+    cluster.until(lambda: node.host.metrics.snapshots_installed)
+    if restarts:
+        node = cluster.restart(number)
+    assert values(stored(node)) == OLD and served(node) == NEW
+    cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+    cluster.do(c.Put(b"a", b"2"))
+    cluster.do(c.DeleteRange(b"b"))
+    cluster.until(lambda: node.default.applied == leader.default.applied)
+    cluster.flush()
+    for each in (node, cluster.restart(number)):
+        assert each.default.query(c.Range(**EVERYTHING)) == leader.default.query(c.Range(**EVERYTHING))
+
+
+def test_refreshing_takes_several_steps_and_commits_the_last_one(monkeypatch):
+    monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", 1)
+    cluster = IndexedCluster()
+    leader, at_the_end = cluster.outdate(), []
+    leader.default.refresh_copies(lambda: at_the_end.append(values(stored(leader))))
+    assert not at_the_end
+    cluster.wait(0.1)
+    assert at_the_end == [NEW]
+
+
+def test_refreshing_continues_in_the_table_of_a_snapshot(monkeypatch):
+    """The second step is held back until the snapshot is installed."""
+    cluster = with_short_logs()
+    node, at_the_end = cluster.nodes[cluster.outdate().number % 3 + 1], []
+    cluster.disconnect(node.number)
+    for _ in range(30):
+        cluster.do(c.DeleteRange(b"none"))
+    cluster.flush()
+    with monkeypatch.context() as waiting:
+        steps = []
+        waiting.setattr(node.host, "unless_stalled", steps.append)
+        node.default.refresh_copies(lambda: at_the_end.append(values(stored(node))))
+        cluster.until(lambda: steps)
+    cluster.connect(node.number)
+    cluster.until(lambda: node.host.metrics.snapshots_installed)
+    assert values(stored(node)) == OLD
+    [step] = steps
+    step()
+    cluster.wait(0.1)
+    assert at_the_end == [NEW]
+
+
+def test_the_groups_of_a_sharded_keyspace_have_no_index():
+    cluster = IndexedCluster()
+    groups = cluster.create().groups
+    for value in (b"0", b"1", b"2"):
+        cluster.put(1, b"a", value)
+        cluster.wait(0.1)
+    tables = [stored(cluster.nodes[1], each) for each in groups]
+    assert [values(rows)[b"a"] for rows in tables if b"ca" in rows] == [b"2"]
+    assert not any(INDEX_SETTINGS in rows for rows in tables)

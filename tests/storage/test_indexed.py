@@ -1,0 +1,555 @@
+"""Indexed copies: a change in a large table leaves the stored copy outdated, and readers see no difference."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from ostraka.errors import Corruption, StorageError
+from ostraka.storage import deferred, indexed, rocks_store
+from ostraka.storage import table as table_module
+from ostraka.storage.backing import Batch, successor
+from ostraka.storage.deferred import FIRST_ORIGINAL
+from ostraka.storage.indexed import INDEX_LOG, INDEX_SETTINGS
+from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.read_only import ReadOnlyStore
+from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table import Table
+from tests.storage.test_deferred import (
+    CACHE_BYTES,
+    KEYS,
+    WEIGHTS,
+    Deferring,
+    DeferringInMemory,
+    History,
+    find_copy,
+    unneeded_originals,
+)
+from tests.storage.test_table import LOOPS, P, flush
+from tests.storage.test_table_model import COPIES, PREFIXES, SEEDS, Rows, between
+
+MISSES = 10
+"""Number of misses after which a table of these tests begins an index. It is above the number of `KEYS`."""
+
+OTHER_KEYS = [b"c" + bytes([letter]) for letter in b"ABCDEFGHIJKLMNOPQRSTUVWXYZ"]
+
+
+def summarize(row: bytes) -> bytes:
+    """In these tests, a row has a key of two bytes, `=`, the key of its original row, and the value."""
+    return row[:12]
+
+
+def original_key(row: bytes) -> bytes:
+    return row[3:12]
+
+
+SUMMARIES = summarize, original_key
+
+
+def visible_rows(table: Table) -> Rows:
+    """All rows, without the table's own."""
+    return dict(table.scan(b"\1", None))
+
+
+class IndexedHistory(History):
+    """A `History` whose table may begin an index. Like the database, it reads a summary before each change."""
+
+    def __init__(self, path: Path | None, cache_size: int = 0) -> None:
+        self.cache_size = cache_size
+        super().__init__(path)
+
+    def open(self) -> None:
+        if self.path is not None:
+            self.store = RocksStore(self.path, self.loop.put)
+        elif self.store.misses_before_index != MISSES:
+            self.store = MemoryStore(self.loop.put, MISSES)
+        LOOPS[self.store] = self.loop
+        self.open_table()
+
+    def open_table(self) -> None:
+        self.table = self.store.table(P, self.cache_size, COPIES, find_copy, SUMMARIES)
+
+    def put(self, key: bytes, value: bytes, reads: bool = False) -> None:
+        if reads:
+            self.table.get(key)
+        before = self.rows.get(key)
+        assert self.table.summary(key) in (before, before and summarize(before))
+        super().put(key, b"h%08d" % (self.revision + 1) + value, reads=False)
+
+    def has_index(self) -> bool:
+        return self.store.read(P + INDEX_SETTINGS) is not None
+
+    def outdate(self) -> None:
+        """Begin an index. Store the value `old` for all `KEYS`, and put the value `new`."""
+        self.change(OTHER_KEYS[:MISSES], b"other")
+        self.change(KEYS, b"old")
+        self.change(KEYS, b"new")
+        assert self.has_index() and self.outdated() == KEYS and not self.has_extra_row()
+
+    def large_value(self) -> bytes:
+        """The shortest value whose row is large."""
+        return bytes(self.store.min_referred_bytes - len(b"c1=h00000001"))
+
+    def compact(self) -> None:
+        """Remove all rows of the history that no copy needs, and commit."""
+        for key in unneeded_originals(self.rows):
+            self.table.delete(key)
+            del self.rows[key]
+        self.table.commit()
+
+    def scan_copies(self) -> None:
+        assert list(self.table.scan(b"c", b"d")) == between(self.rows, b"c", b"d")
+
+    def check(self) -> None:
+        assert [self.table.peek(key) for key in KEYS] == [self.rows.get(key) for key in KEYS]
+        assert [self.table.get(key) for key in KEYS] == [self.rows.get(key) for key in KEYS]
+        assert self.table.count(b"c", b"d", 100) == (len(between(self.rows, b"c", b"d")), b"d")
+        assert visible_rows(self.table) == self.rows
+
+
+@pytest.fixture(autouse=True)
+def small_indexes(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", MISSES)
+    monkeypatch.setattr(rocks_store, "INDEX_PAGES", 3)
+    yield
+    LOOPS.clear()
+
+
+@pytest.fixture(params=["rocksdb", "memory"])
+def history(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IndexedHistory]:
+    """A history without a cache, so that each read needs the index or the store."""
+    made = IndexedHistory(tmp_path if request.param == "rocksdb" else None)
+    made.store.use_newest_format()
+    yield made
+    made.store.close()
+
+
+@pytest.fixture
+def cached(history: IndexedHistory) -> IndexedHistory:
+    """The same with a cache."""
+    history.cache_size = CACHE_BYTES
+    history.open_table()
+    return history
+
+
+# The beginning of an index.
+
+
+def test_an_index_begins_after_enough_misses(cached: IndexedHistory) -> None:
+    for _ in range(3):
+        cached.change(OTHER_KEYS[: MISSES - 1], b"")
+        cached.table.commit_all()
+    assert not cached.has_index()
+    cached.change([b"c1"], b"")
+    assert cached.has_index()
+
+
+def test_keys_that_come_and_go_begin_no_index(cached: IndexedHistory) -> None:
+    for key in OTHER_KEYS:
+        cached.change([key], b"")
+        cached.delete(key)
+        cached.table.commit()
+    assert not cached.has_index()
+
+
+def test_keys_that_are_read_before_their_put_begin_no_index(cached: IndexedHistory) -> None:
+    for key in OTHER_KEYS:
+        cached.put(key, b"", reads=True)
+        cached.table.commit()
+    assert not cached.has_index()
+
+
+def test_changes_of_large_rows_begin_no_index(history: IndexedHistory) -> None:
+    for _ in range(2 * MISSES):
+        history.change([b"c1"], history.large_value())
+    assert not history.has_index()
+
+
+def test_a_table_without_summaries_begins_no_index(history: IndexedHistory) -> None:
+    history.table = history.store.table(P, 0, COPIES, find_copy)
+    history.change(OTHER_KEYS, b"")
+    assert not history.has_index()
+
+
+@pytest.mark.parametrize("number", [2, 4, 5])
+def test_formats_before_6_begin_no_index(tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Format 5 still defers copies, however many misses the table has had."""
+    history = IndexedHistory(tmp_path, CACHE_BYTES)
+    if number > 2:
+        with monkeypatch.context() as older:
+            older.setattr(rocks_store, "NEWEST_FORMAT", number)
+            history.store.use_newest_format()
+    history.reopen()
+    with closing(history.store):
+        for value in (b"1", b"2", b"3"):
+            history.change([*KEYS, *OTHER_KEYS], value)
+        assert history.store.read(b"\0format") == b"%d" % number and not history.has_index()
+        assert history.outdated() == (KEYS if number == 5 else [])
+        history.store.use_newest_format()
+        history.table.commit_all()
+        assert history.store.read(b"\0format") == b"6" and history.has_index()
+        history.check()
+
+
+@pytest.mark.parametrize("commits", [0, 1, 3, 4], ids="crash after {} commits".format)
+def test_deferred_copies_are_written_before_the_index_begins(
+    cached: IndexedHistory, commits: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 2)
+    cached.defer(KEYS)
+    cached.change(OTHER_KEYS[:MISSES], b"")
+    for _ in range(commits):
+        assert cached.has_extra_row() and not cached.has_index()
+        cached.change([b"c0", b"c6"], b"meanwhile")
+    assert cached.has_index() == (commits == 4) != cached.has_extra_row()
+    cached.reopen()
+    cached.check()
+    cached.change(OTHER_KEYS[MISSES:], b"")
+    cached.table.commit_all()
+    cached.outdate()
+    cached.reopen()
+    cached.check()
+
+
+def test_a_key_from_before_enters_the_index_with_its_next_put(history: IndexedHistory) -> None:
+    history.change(KEYS, b"before")
+    history.change(OTHER_KEYS, b"")
+    assert history.has_index() and history.table.summary(b"c1") == history.rows[b"c1"]
+    history.check()
+    history.change([b"c1"], b"first")
+    assert history.table.summary(b"c1") == summarize(history.rows[b"c1"])
+    history.change([b"c1"], b"second")
+    assert history.outdated() == [b"c1"]
+    history.check()
+
+
+# Changes and reads.
+
+
+def test_an_overwrite_reads_nothing_and_writes_no_copy(
+    history: IndexedHistory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    history.outdate()
+    reads: list[str] = []
+    written: list[bytes] = []
+
+    def record(name: str) -> None:
+        method = getattr(history.store, name)
+
+        def recorded(*arguments):
+            if name == "write":
+                written.extend(key for batch in arguments for key in batch)
+            else:
+                reads.append(name)
+            return method(*arguments)
+
+        monkeypatch.setattr(history.store, name, recorded)
+
+    for name in ("read", "items", "keys", "view", "write"):
+        record(name)
+    history.open_table()
+    reads.clear()
+    for number in range(20):
+        history.change(KEYS, b"%d" % number)
+    assert reads == []
+    assert sum(key.startswith(P + b"h") for key in written) == 20 * len(KEYS)
+    assert all(key.startswith((P + b"h", P + INDEX_LOG)) for key in written)
+    assert len(history.store.keys(P + INDEX_LOG, successor(P + INDEX_LOG), 100)) < 10, "old records are deleted"
+
+
+def test_the_summary_of_a_pending_change_is_the_newest(history: IndexedHistory) -> None:
+    history.outdate()
+    history.put(b"c1", b"pending")
+    history.delete(b"c2")
+    assert summarize(history.table.summary(b"c1")) == summarize(history.rows[b"c1"])
+    assert history.table.summary(b"c2") is None
+
+
+def test_a_large_row_is_not_indexed(history: IndexedHistory) -> None:
+    """The stored copy of a large row refers to its original, which a compaction removes after the next change."""
+    history.outdate()
+    large = history.large_value()
+    for value, is_outdated in ((large[1:], True), (large, False), (large, False), (b"", False), (b"", True)):
+        history.change([b"c1"], value)
+        history.compact()
+        assert (b"c1" in history.outdated()) == is_outdated
+        history.check()
+        history.reopen()
+        history.check()
+
+
+def test_reopening_finds_changed_deleted_and_recreated_keys(history: IndexedHistory) -> None:
+    history.outdate()
+    history.delete(b"c1")
+    history.delete(b"c2")
+    history.table.commit()
+    history.delete(b"c3")
+    history.change([b"c2", b"c3"], b"again")
+    history.compact()
+    committed = dict(history.rows)
+    history.put(b"c4", b"lost")
+    history.delete(b"c5")
+    history.rows = committed
+    history.reopen()
+    history.check()
+
+
+def test_scans_and_pins_show_the_rows_at_the_time_of_their_call(history: IndexedHistory) -> None:
+    history.outdate()
+    expected, pinned = between(history.rows, b"c", b"d"), history.table.pin()
+    forward, backward = history.table.scan(b"c", b"d"), history.table.scan(b"c", b"d", True)
+    assert next(forward) == expected[0]
+    history.delete(b"c1")
+    history.change([b"c2"], history.large_value())
+    for value in (b"later", b"last"):
+        history.change([b"c3", b"c7"], value)
+    history.compact()
+    assert list(forward) == expected[1:] and list(backward) == expected[::-1]
+    assert list(pinned.scan(b"c", b"d")) == expected
+    pinned.release()
+
+
+# Refreshing.
+
+
+def test_the_commit_after_a_scan_refreshes_the_scanned_copies(history: IndexedHistory) -> None:
+    history.outdate()
+    history.table.get(b"c1")
+    list(history.table.scan(b"h", None))
+    assert not history.table.is_refreshing()
+    list(history.table.scan(b"c2", b"c5"))
+    assert history.table.is_refreshing() and history.outdated() == KEYS
+    history.table.commit()
+    assert history.outdated() == [b"c0", b"c1", b"c5", b"c6"]
+    list(history.table.scan(b"c2", b"c5"))
+    assert not history.table.is_refreshing()
+
+
+def test_a_commit_refreshes_a_limited_number_of_bytes(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
+    history.outdate()
+    monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", 3 * len(history.rows[b"c0"]))
+    for refreshed in (3, 6, 7):
+        history.scan_copies()
+        history.table.commit()
+        assert history.outdated() == KEYS[refreshed:]
+
+
+def test_nothing_is_refreshed_without_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
+    history.outdate()
+    monkeypatch.setattr(history.store, "has_spare_room", lambda: False)
+    history.scan_copies()
+    history.table.commit()
+    assert history.outdated() == KEYS and not history.table.is_refreshing()
+    history.check()
+
+
+@pytest.mark.parametrize("order", ["scan, change", "change, scan"])
+def test_a_refresh_restores_no_deleted_key_and_replaces_no_large_row(history: IndexedHistory, order: str) -> None:
+    """A scan that began before the changes finds the earlier rows, also after the changes were committed."""
+    history.outdate()
+    scan = history.table.scan(b"c", b"d")
+    if order == "scan, change":
+        list(scan)
+    history.delete(b"c1")
+    history.put(b"c2", history.large_value())
+    history.change([b"c3"], b"newer")
+    list(scan)
+    history.table.commit()
+    assert history.outdated() == [b"c3"]
+    history.reopen()
+    history.check()
+
+
+@pytest.mark.parametrize("limit", ["rows", "bytes"])
+def test_refresh_copies_removes_all_old_values(
+    history: IndexedHistory, limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    history.outdate()
+    history.compact()
+    if limit == "rows":
+        monkeypatch.setattr(table_module, "ROWS_PER_COMMIT", 2)
+    else:
+        monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", 2 * len(history.rows[b"c0"]))
+    left = len(KEYS)
+    for _ in history.table.refresh_copies():
+        history.table.commit()
+        assert len(history.outdated()) >= left - 2
+        left = len(history.outdated())
+    assert [row for _, row in history.store.items(P, successor(P), False) if row.endswith(b"old")] == []
+    assert history.outdated() == []
+
+
+# Failures.
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_failed_commit_causes_no_corruption_and_no_half_state(
+    history: IndexedHistory, is_written: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`is_written`: the store has the batch, although it reports an error."""
+    history.outdate()
+    before, pinned, write = dict(history.rows), history.table.pin(), history.store.write
+
+    def fail(batch: Batch, appended: Batch) -> None:
+        if is_written:
+            write(batch, appended)
+        raise StorageError("the disk is full")
+
+    history.delete(b"c1")
+    history.put(b"c2", b"failed")
+    history.put(b"c7", b"failed")
+    with monkeypatch.context() as full:
+        full.setattr(history.store, "write", fail)
+        with pytest.raises(StorageError, match="the disk is full"):
+            history.table.commit()
+    assert dict(pinned.scan(b"\1", None)) == before
+    pinned.release()
+    for use in (history.check, history.scan_copies, history.table.commit, history.table.pin):
+        with pytest.raises(StorageError, match="interrupted a commit") as raised:
+            use()
+        assert not isinstance(raised.value, Corruption)
+    del raised  # Its traceback may refer to iterators of the store.
+    history.rows = history.rows if is_written else before
+    history.reopen()
+    history.check()
+
+
+@pytest.mark.parametrize("read", ["get", "scan", "pin"])
+def test_a_missing_original_row_is_corruption(tmp_path: Path, read: str) -> None:
+    history = IndexedHistory(tmp_path)
+    with closing(history.store):
+        history.store.use_newest_format()
+        history.outdate()
+        history.store.write({P + original_key(history.rows[b"c1"]): None}, {})
+        reads = {
+            "get": lambda: history.table.get(b"c1"),
+            "scan": history.scan_copies,
+            "pin": lambda: list(history.table.pin().scan(b"c", b"d")),
+        }
+        with pytest.raises(Corruption, match="is missing"):
+            reads[read]()
+
+
+def test_a_read_only_store_loads_the_index(tmp_path: Path) -> None:
+    history = IndexedHistory(tmp_path)
+    with closing(history.store):
+        history.store.use_newest_format()
+        history.outdate()
+        history.delete(b"c1")
+        history.change([b"c2"], history.large_value())
+        history.compact()
+        flush(history.store)
+        with closing(ReadOnlyStore(tmp_path)) as reader:
+            assert reader.table(P).get(b"c0").endswith(b"old")
+            history.table = reader.table(P, COPIES, find_copy, SUMMARIES)
+            history.check()
+
+
+# Random steps.
+
+
+class Indexing(Deferring):
+    """A store whose tables first defer copies and then begin an index, and the rows that they must show."""
+
+    def table(self, prefix: bytes) -> Table:
+        return self.store.table(prefix, self.chance.choice([0, 1500, CACHE_BYTES]), COPIES, find_copy, SUMMARIES)
+
+    def change(self, prefix: bytes) -> None:
+        self.revision += 1
+        table, rows = self.tables[prefix], self.rows[prefix]
+        key, original = self.chance.choice(KEYS), b"h%08d" % self.revision
+        before = rows.get(key)
+        assert table.summary(key) in (before, before and summarize(before))
+        if before and self.chance.random() < 0.12:
+            table.delete(key)
+            table.append(original, key)
+            rows[original] = key
+            del rows[key]
+        else:
+            size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(20)
+            rows[original] = rows[key] = key + b"=" + original + self.chance.randbytes(size)
+            table.append_with_copy(original, key, rows[key])
+
+    def commit(self, prefix: bytes) -> None:
+        super().commit(prefix)
+        stored = [key.removeprefix(prefix) for key in self.store.keys(prefix, prefix + b"d", 1000)]
+        assert [key for key in stored if key in KEYS] == [key for key in KEYS if key in self.rows[prefix]]
+        assert INDEX_SETTINGS not in stored or FIRST_ORIGINAL not in stored
+
+    def hold_scan(self, prefix: bytes) -> None:
+        """Begin a scan of the copies, and leave its rest for later."""
+        reverse, first = self.chance.random() < 0.5, self.chance.randrange(3)
+        found, expected = self.tables[prefix].scan(b"c", b"d", reverse), between(self.rows[prefix], b"c", b"d", reverse)
+        assert list(islice(found, first)) == expected[:first]
+        self.scans.append((found, expected[first:]))
+
+    def pin(self, prefix: bytes) -> None:
+        self.pins.append((self.tables[prefix].pin(), dict(self.rows[prefix])))
+        self.commit(prefix)
+
+    def scan_pins(self, prefix: bytes) -> None:
+        for pin, rows in self.pins:
+            assert list(pin.scan(b"\1", None)) == between(rows, b"", None)
+
+    def refresh(self, prefix: bytes) -> None:
+        self.commit(prefix)
+        for _ in self.tables[prefix].refresh_copies():
+            self.commit(prefix)
+        assert not self.has_outdated_indexed_copy(prefix)
+
+    def reopen(self, prefix: bytes) -> None:
+        self.end_scans(prefix)
+        self.release(prefix)
+        self.store.close()
+        self.open()
+        found = {prefix: visible_rows(self.tables[prefix]) for prefix in PREFIXES}
+        assert found in self.commits
+        self.rows = {prefix: dict(rows) for prefix, rows in found.items()}
+        self.commits = [found]
+
+    def has_outdated_indexed_copy(self, prefix: bytes) -> bool:
+        read, committed = self.store.read, self.commits[-1][prefix]
+        return bool(read(prefix + INDEX_SETTINGS)) and any(read(prefix + key) != committed.get(key) for key in KEYS)
+
+
+class IndexingInMemory(Indexing, DeferringInMemory):
+    """The same in memory, where `close` is a crash."""
+
+    def __init__(self, path: Path, chance: random.Random) -> None:
+        self.memory = MemoryStore(self.post, rocks_store.MISSES_BEFORE_INDEX)
+        Deferring.__init__(self, path, chance)
+
+
+STEP_WEIGHTS = {step.__name__: weight for step, weight in WEIGHTS.items()} | {
+    "hold_scan": 3,
+    "scan_pins": 2,
+    "refresh": 1,
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "seed"),
+    [*((Indexing, seed) for seed in range(SEEDS // 3)), *((IndexingInMemory, seed) for seed in range(SEEDS * 4))],
+)
+def test_tables_with_an_index_do_the_same_as_sorted_maps(
+    kind: type[Indexing], seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    chance = random.Random(seed)
+    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", chance.choice([1, 2, 100]))
+    monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", chance.choice([30, 1 << 20]))
+    monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", chance.choice([1, 4, 6]))
+    compared = kind(tmp_path, chance)
+    compared.store.use_newest_format()
+    was_outdated = False
+    for step in chance.choices(list(STEP_WEIGHTS), list(STEP_WEIGHTS.values()), k=500):
+        prefix = chance.choice(PREFIXES[:2])
+        getattr(compared, step)(prefix)
+        was_outdated = was_outdated or compared.has_outdated_indexed_copy(prefix)
+    compared.reopen(PREFIXES[0])
+    compared.store.close()
+    assert was_outdated

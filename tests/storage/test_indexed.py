@@ -553,3 +553,24 @@ def test_tables_with_an_index_do_the_same_as_sorted_maps(
     compared.reopen(PREFIXES[0])
     compared.store.close()
     assert was_outdated
+
+
+def test_an_earlier_scan_writes_no_old_value_back() -> None:
+    history = IndexedHistory(None)
+    history.outdate()
+    scan = history.table.scan(b"c", b"d")
+    history.change([b"c1"], b"newer")
+    history.compact()
+    for _ in history.table.refresh_copies():
+        history.table.commit()
+    list(scan)
+    history.table.commit()
+    assert history.outdated() == []
+
+
+def test_a_missing_original_row_is_corruption_also_in_memory() -> None:
+    history = IndexedHistory(None)
+    history.outdate()
+    history.store.write({P + original_key(history.rows[b"c1"]): None}, {})
+    with pytest.raises(Corruption):
+        history.table.get(b"c1")

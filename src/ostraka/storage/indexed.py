@@ -109,11 +109,11 @@ class IndexedRows:
         self._is_ahead = False
 
     def _take_refreshed(self) -> Batch:
-        """The refreshed copies to write. Those whose keys have left the index must not replace newer rows."""
+        """The refreshed copies to write. Those whose keys have changed or left the index since the scan are dropped."""
         refreshed, self.refreshed, self._refreshed_bytes = self.refreshed, {}, 0
         if refreshed and not self._backing.has_spare_room():
             return {}
-        return {key: row for key, row in refreshed.items() if self.summary(key) is not None}
+        return {key: row for key, row in refreshed.items() if self.summary(key) == self._summarize(row)}
 
     def current(self, key: bytes, stored: bytes, summary: bytes, view: View) -> bytes:
         """The stored copy if it matches this summary, or else the original row from the view."""

@@ -32,14 +32,11 @@ MAX_CHANGES_PER_RECORD: Final = 2000
 _PAGE_OVERHEAD_BYTES: Final = 500  # Writing a row takes as long as writing this many more bytes.
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
-
-class _Page(msgspec.Struct, array_like=True):
-    number: int
-    buckets: list[bytearray]
-
+_Page = tuple[int, list[bytearray]]
+"""The number of a page, and its buckets."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(bytes | _Page).decode
+_decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytearray]]).decode
 
 
 class KeyIndex:
@@ -85,8 +82,8 @@ class KeyIndex:
             self._bytes_due += PAGE_BYTES_PER_CHANGED_BYTE * self._add_record(records, entries)
         while self._bytes_due > 0:
             first = self._next_page * BUCKETS_PER_PAGE
-            page = _Page(self._next_page, self._buckets[first : first + BUCKETS_PER_PAGE])
-            self._note_page(page, self._next_record)
+            page = self._next_page, self._buckets[first : first + BUCKETS_PER_PAGE]
+            self._note_page(self._next_page, self._next_record)
             self._bytes_due -= _PAGE_OVERHEAD_BYTES + self._add_record(records, page)
         if len(self._page_records) == self._pages:  # These pages contain all changes before the first of them.
             for number in range(self._first_record, self._page_records[0]):
@@ -100,9 +97,9 @@ class KeyIndex:
         self._next_record += 1
         return len(record)
 
-    def _note_page(self, page: _Page, record: int) -> None:
+    def _note_page(self, page: int, record: int) -> None:
         """Note that this page is the newest in the log."""
-        self._next_page = (page.number + 1) % self._pages
+        self._next_page = (page + 1) % self._pages
         self._page_records.append(record)
         if len(self._page_records) > self._pages:
             self._page_records.popleft()
@@ -114,13 +111,13 @@ class KeyIndex:
                 self._first_record = number
             self._next_record = number + 1
             content = _decode(record)
-            if isinstance(content, _Page):
-                first = content.number * BUCKETS_PER_PAGE
-                self._buckets[first : first + BUCKETS_PER_PAGE] = content.buckets
-                self._note_page(content, number)
-                loaded[content.number] = True
-            else:
+            if isinstance(content, bytes):
                 self._repeat(content, loaded)
+            else:
+                page, buckets = content
+                self._buckets[page * BUCKETS_PER_PAGE : (page + 1) * BUCKETS_PER_PAGE] = buckets
+                self._note_page(page, number)
+                loaded[page] = True
 
     def _repeat(self, entries: bytes, loaded: list[bool]) -> None:
         """Repeat these changes, except those that a later page of the log contains."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from ostraka.errors import Corruption
 from ostraka.storage.backing import Batch, Pair, Pinned, View, successor
 from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Post
@@ -104,6 +105,8 @@ class MemoryStore:
         return None if value is None else self._resolve(value)
 
     def original(self, key: bytes) -> bytes:
+        if key not in self._values:
+            raise Corruption(f"the row {key!r} is missing, though another one refers to it")
         return self._values[key]
 
     def _resolve(self, value: bytes) -> bytes:

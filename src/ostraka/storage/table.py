@@ -304,7 +304,7 @@ class Table:
         for key, row in deferred.take():
             self._pending[key] = row
             self._remember(key, row, _NOT_CACHED)
-        if self._summaries is not None and self._misses >= self._backing.misses_before_index:
+        if self._summaries and self._index is None and self._misses >= self._backing.misses_before_index:
             self._begin_index()
         first = deferred.first_original if deferred.rows else None
         if first != self._stored_first:
@@ -342,18 +342,19 @@ class Table:
         return self._index is not None and bool(self._index.refreshed)
 
     def refresh_copies(self) -> Iterator[None]:
-        """Find all outdated copies, in steps. Commit after each step, so that the store forgets their old values."""
+        """Find all outdated copies, in steps. Commit after each step, so that the store forgets their old values.
+
+        Ends early if the disk is almost full.
+        """
         if self._index is None or self._copies is None:
             return
         start, stop = self._copies[0], successor(self._copies[0])
-        while True:
-            last = None
-            for count, (last, _) in enumerate(self.scan(start, stop), 1):  # noqa: B007
+        while start < stop and self._backing.has_spare_room():
+            rows, start = self.scan(start, stop), stop
+            for count, (key, _) in enumerate(rows, 1):
                 if count == ROWS_PER_COMMIT or self._index.has_enough_to_refresh():
+                    start = key + b"\0"
                     break
-            if last is None:
-                return
-            start = last + b"\0"
             yield
 
     def _begin_index(self) -> None:
@@ -369,7 +370,7 @@ class Table:
     def _use_index(self, settings: bytes) -> None:
         assert self._copies is not None and self._summaries is not None, "only a table with summaries has an index"
         self._index = index = IndexedRows(self._backing, self._prefix, self._copies[0], self._summaries, settings)
-        self._read, self._items, self._misses = index.read, index.items, 0
+        self._read, self._items = index.read, index.items
 
     def _replace_copies(self) -> list[bytes]:
         """Replace large pending copies with references to their original rows. Returns the keys of the large rows."""

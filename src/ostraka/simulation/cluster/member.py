@@ -49,10 +49,6 @@ def peer_url(node: NodeId) -> str:
     return f"http://n{node}:2380"
 
 
-MISSES_BEFORE_INDEX: Final = 2
-"""Number of changed keys after which the table of a simulated member counts as large."""
-
-
 class _ObservedDatabase(Database):
     """The production database. It also reports each query and its answer to the judge."""
 
@@ -229,8 +225,8 @@ class Member:
         )
 
     def _new_store(self) -> MemoryStore:
-        """An empty store. Every second member soon begins an index, so tables with and without one are compared."""
-        return MemoryStore(self._flush, UNLIMITED if self.id % 2 else MISSES_BEFORE_INDEX)
+        """An empty store. Members with even ids begin an index early, so tables with and without one are compared."""
+        return MemoryStore(self._flush, misses_before_index=UNLIMITED if self.id % 2 else self.id - 2)
 
     def _flush(self, callback: Callable[[], None]) -> None:
         """Flush the table after a random delay."""

@@ -17,7 +17,7 @@ from ostraka.simulation.judges.log_recorder import LogRecorder, name_both
 from ostraka.simulation.judges.multipaxos import MultiPaxosJudge
 from ostraka.simulation.judges.pbft import PbftJudge
 from ostraka.simulation.judges.raft import RaftJudge
-from ostraka.simulation.judges.replay import Replay
+from ostraka.simulation.judges.replay import Replay, is_same_outcome
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -153,7 +153,8 @@ class Judge:
         if entry.index == len(self._order) + 1:
             self._order.append((entry, outcome))
             self._world.trace.decided(entry)
-            self.replay.entry(entry, outcome)
+            outcome = self.replay.entry(entry, outcome)
+            self._order[-1] = entry, outcome
             self._compare_digests(node, entry.index)
             self._world.workload.applied(outcome)
             if entry.members is not None:
@@ -161,7 +162,7 @@ class Judge:
             return
         first, first_outcome = self._order[entry.index - 1]
         assert entry == first, f"n{node} executes {name_both(entry, first)} was executed at this index"
-        assert outcome == first_outcome, (
+        assert is_same_outcome(outcome, first_outcome), (
             f"n{node} executes {entry.position} with {outcome}, but others with {first_outcome}"
         )
         self._compare_digests(node, entry.index)

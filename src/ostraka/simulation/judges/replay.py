@@ -7,10 +7,11 @@ wrong result on all nodes.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
 
 import msgspec
+from msgspec.structs import replace
 
 from ostraka.database import commands, error_messages, txn
 from ostraka.database.users import NOBODY, Caller
@@ -80,20 +81,23 @@ class Replay:
         self._auth = AuthModel()
         self._after: Final = [_Revisions(1, -1, self._auth)]  # The store's revisions after each entry, by index.
 
-    def entry(self, entry: Entry, outcome: Outcome) -> None:
-        """Check that the next decided entry has the same outcome as in the reference model."""
+    def entry(self, entry: Entry, outcome: Outcome) -> Outcome:
+        """Check that the next decided entry has the same outcome as in the reference model.
+
+        Returns this outcome with all previous values.
+        """
         reference = self._reference
         reference.now = entry.stamp
         before = len(reference.events)
         for batch, replies in zip(entry.batches, outcome.replies, strict=True):
             for request, reply in zip(unpack(batch.requests), replies, strict=True):
                 self._request(request, reply)
-        changes = [_as_event(change) for change in outcome.changes]
-        expected = reference.events[before:]
-        assert len(changes) == len(expected) and all(map(_is_same_change, changes, expected)), (
-            f"entry {entry.index} has the changes {changes}, but the reference model {expected}"
+        expected = [Change(*event) for event in reference.events[before:]]
+        assert _are_same_changes(outcome.changes, expected), (
+            f"entry {entry.index} has the changes {outcome.changes}, but the reference model {expected}"
         )
         self._after.append(_Revisions(reference.revision, reference.compacted, self._auth))
+        return replace(outcome, changes=expected) if expected else outcome
 
     def revision_at(self, index: Index) -> int:
         """The store's revision after this entry."""
@@ -196,12 +200,21 @@ class Replay:
             )
 
 
-def _is_same_change(found: tuple[int, bytes, Any, Any], expected: tuple[int, bytes, Any, Any]) -> bool:
-    """True if both are equal. Of the key before a put, `found` may have only a summary: see `model.machine.Change`."""
-    revision, key, old, new = expected
-    summary = None if old is None else msgspec.structs.replace(old, key=b"", value=b"")
-    return found == expected or (new is not None and found == (revision, key, summary, new))
+def is_same_outcome(found: Outcome, complete: Outcome) -> bool:
+    """True if both are equal, except that `found` may have summaries: see `model.machine.Change`."""
+    return found == complete or (
+        replace(found, changes=complete.changes) == complete and _are_same_changes(found.changes, complete.changes)
+    )
 
 
-def _as_event(change: Change) -> tuple[int, bytes, Any, Any]:
-    return (change.revision, change.key, change.old, change.new)
+def _are_same_changes(found: Sequence[Change], complete: Sequence[Change]) -> bool:
+    return len(found) == len(complete) and all(
+        each in (change, _summarized(change)) for each, change in zip(found, complete, strict=True)
+    )
+
+
+def _summarized(change: Change) -> Change:
+    """The change as a put reports it if it has not read the previous value."""
+    if change.old is None or change.new is None:
+        return change
+    return replace(change, old=replace(change.old, key=b"", value=b""))

@@ -58,6 +58,12 @@ _LINK_FACTOR: Final = 64
 _FIRST_HEADER: Final = bytes([0, 0, 0, 0, 0, 0, 0, 0, 1])
 _SHORT_HEADERS: Final = [bytes([1, 0, 0, 0, 0, 0, 0, 0, number + 1]) for number in range(_LINK_FACTOR)]
 """The first 9 bytes of a header with one level, by the number of earlier changes."""
+_NO_LINK: Final = bytes(CHANGE_ID_BYTES)
+_SUMMARY: Final = 0x97
+"""The first byte of a summary, which is an array of seven items in MessagePack. No row has so many levels."""
+_pack_header: Final = struct.Struct(">BQQI").pack
+_unpack_header: Final = struct.Struct(">BQQI").unpack_from
+_decode_summary: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes, int, int, int]).decode
 _KeyValue: Final = KeyValue  # Compiled code reads a constant of its own module much faster than an imported name.
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final[Callable[[bytes | memoryview], KeyValue]] = msgspec.msgpack.Decoder(KeyValue).decode
@@ -106,15 +112,23 @@ def find_copy(row: bytes) -> tuple[bytes, bool]:
 
 
 def summarize(row: bytes) -> bytes:
-    """The row with an empty key and an empty value. The next put of the key needs no more: see `storage.indexed`."""
-    start = _LINKS + CHANGE_ID_BYTES * row[0]
-    pair = _decode(row[start:])
-    return row[:start] + _encode(_KeyValue(b"", pair.create_revision, pair.mod_revision, pair.version, b"", pair.lease))
+    """The parts of a row that the next put of its key needs, in about 17 bytes: see `storage.indexed`."""
+    levels, number, revision, sub = _unpack_header(row)
+    start = _LINKS + CHANGE_ID_BYTES * levels
+    pair, links = _decode(row[start:]), row[_LINKS + CHANGE_ID_BYTES : start]
+    return _encode((revision, sub, number, links, pair.create_revision, pair.version, pair.lease))
+
+
+def _expand(summary: bytes) -> tuple[bytes, KeyValue]:
+    """The header and the pair of a summarized row. The link of level 0, the key and the value are empty."""
+    revision, sub, number, links, created, version, owner = _decode_summary(summary)
+    header = _pack_header(1 + len(links) // CHANGE_ID_BYTES, number, revision, sub) + _NO_LINK + links
+    return header, _KeyValue(b"", created, revision, version, b"", owner)
 
 
 def history_key(row: bytes) -> bytes:
     """The key in the history (`h`) of the change in this row or summary."""
-    return b"h" + row[_CHANGE_ID:_LINKS]
+    return b"h" + (encode_change_id(*_decode_summary(row)[:2]) if row[0] == _SUMMARY else row[_CHANGE_ID:_LINKS])
 
 
 SUMMARIES: Final = summarize, history_key
@@ -158,7 +172,7 @@ def rows_of(table: TableView, keys: Sequence[bytes]) -> list[bytes | None]:
 def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue | None, KeyValue] | Failure:
     """Set the key at this revision. Returns the key before and after the change.
 
-    The first may be only a summary, unless the command needs the previous value.
+    The first may have an empty key and an empty value, unless the command needs the previous value.
     """
     key, value, owner = command.key, command.value, command.lease
     keeps = command.ignore_value or command.ignore_lease
@@ -166,7 +180,11 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
         return refused
     present = b"c" + key
     row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
-    old = None if row is None else decode_pair(row)
+    old: KeyValue | None
+    if row is not None and row[0] == _SUMMARY:
+        row, old = _expand(row)
+    else:
+        old = None if row is None else decode_pair(row)
     if owner and not lease.exists(table, owner):
         return error_messages.LEASE_NOT_FOUND
     if keeps:
@@ -198,7 +216,7 @@ def append_change(table: Table, pair: KeyValue, sub: int) -> None:
     change_id = encode_change_id(pair.mod_revision, sub)
     previous = table.get(b"c" + pair.key) or table.get(b"d" + pair.key)
     if previous is None and pair.version != 1:  # The previous change was compacted, so the link leads nowhere.
-        header = _SHORT_HEADERS[1] + change_id + bytes(CHANGE_ID_BYTES)
+        header = _SHORT_HEADERS[1] + change_id + _NO_LINK
     else:
         header = next_header(previous, change_id)
     row = header + _encode(pair)

@@ -13,9 +13,10 @@ Evidence: tests/storage/test_indexed.py; docs/decisions/0020-large-tables-have-a
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
-from weakref import WeakSet
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -58,7 +59,8 @@ class IndexedRows:
         rows = backing.items(self._log, successor(self._log), False)
         log = ((int.from_bytes(key[len(self._log) :]), record) for key, record in rows)
         self._index: Final = KeyIndex(*_decode_settings(settings), log)
-        self._views: Final[WeakSet[_IndexedView]] = WeakSet()
+        # For each view in use, the summaries of its moment that have changed since. A dict allows no weak references.
+        self._kept: Final[WeakValueDictionary[int, OrderedDict[bytes, bytes | None]]] = WeakValueDictionary()
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
         self._refreshed_bytes = 0
         self._is_ahead = False  # True while the index has changes that the store lacks; stays true after an error.
@@ -84,27 +86,27 @@ class IndexedRows:
     def view(self) -> View:
         """The rows as they are now, regardless of later commits."""
         self._require_consistent()
-        view = _IndexedView(self, self._backing.view())
-        self._views.add(view)
-        return view
+        kept: OrderedDict[bytes, bytes | None] = OrderedDict()
+        self._kept[id(kept)] = kept
+        return _IndexedView(self, self._backing.view(), kept)
 
     def write(self, batch: Batch, appended: Batch, large: Collection[bytes]) -> None:
         """Write both batches atomically, together with the changes of the index. `large`: keys not to be indexed."""
         self._require_consistent()
         self._is_ahead = True
         rows = self._take_refreshed()
-        previous: Batch = {}
+        views = list(self._kept.values())
         for key, row in batch.items():
             if key.startswith(self._copies):
                 summary = None if row is None or key in large else self._summarize(row)
-                previous[key] = before = self._index.replace(key[self._name :], summary)
+                before = self._index.replace(key[self._name :], summary)
+                for kept in views:
+                    kept.setdefault(key, before)
                 if before is not None and summary is not None:
                     continue
             rows[key] = row
         for number, record in self._index.take_records().items():
             rows[self._log + number.to_bytes(8)] = record
-        for view in self._views:
-            view.keep(previous)
         self._backing.write(rows, appended)
         self._is_ahead = False
 
@@ -138,19 +140,16 @@ class IndexedRows:
 class _IndexedView:
     """A view of the store, and of the index at the same moment."""
 
-    def __init__(self, rows: IndexedRows, stored: View) -> None:
+    def __init__(self, rows: IndexedRows, stored: View, kept: Batch) -> None:
         self._rows: Final = rows
         self._stored: Final = stored
-        self._summaries: Final[Batch] = {}  # The summaries of that moment, for the keys that have changed since.
-        self.original: Final = stored.original
+        self._kept: Final = kept  # The summaries of that moment, for the keys that have changed since.
 
-    def keep(self, previous: Batch) -> None:
-        """Keep these summaries, which a commit has replaced."""
-        for key, summary in previous.items():
-            self._summaries.setdefault(key, summary)
+    def original(self, key: bytes) -> bytes:
+        return self._stored.original(key)
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        rows, kept, stored = self._rows, self._summaries, self._stored
+        rows, kept, stored = self._rows, self._kept, self._stored
         for key, row in stored.items(start, stop, reverse):
             summary = kept[key] if key in kept else rows.summary(key)
             yield key, row if summary is None else rows.current(key, row, summary, stored)

@@ -1,9 +1,10 @@
 """A compact hash table in memory, which saves itself as a log of rows. Its values are short: see `storage.indexed`.
 
-An entry is the salted hash of a key, the length of its value, and this value. A bucket is a string of entries. So the
-index needs no Python object for each key, and loading it mostly copies bytes.
+An entry is the salted hash of a key, the length of its value, and this value. The hash selects a page, and a bucket of
+that page. A page is one array of bytes, and doubles when one of its buckets is full. So the index needs no Python
+object for each key, a lookup reads only one place in memory, and changes don't fragment the heap.
 
-The log has two kinds of records: lists of changed entries, and pages of buckets. The pages are written in turn, at a
+The log has two kinds of records: lists of changed entries, and pages. The pages are written in turn, at a
 rate that is proportional to the rate of changes. Once the log has all pages, each new one lets the oldest records go.
 So the cost of a change does not depend on the number of keys, and the log is only a little larger than the index.
 
@@ -13,7 +14,7 @@ Evidence: tests/storage/test_key_index.py.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from hashlib import blake2s
 from typing import Final
 
@@ -22,7 +23,8 @@ import msgspec
 HASH_BYTES: Final = 12
 """Length of a key's hash in bytes. Among a billion keys, two have the same hash with a probability of 10^-11."""
 
-BUCKETS_PER_PAGE: Final = 16
+BUCKET_BYTES: Final = 1024
+"""Size of a bucket in bytes. It has its entries, then the byte `_END`, and then zeros."""
 
 PAGE_BYTES_PER_CHANGED_BYTE: Final = 4
 """Bytes of pages that are written for each byte of changes. With more, a start has fewer changes to repeat."""
@@ -30,13 +32,16 @@ PAGE_BYTES_PER_CHANGED_BYTE: Final = 4
 MAX_CHANGES_PER_RECORD: Final = 2000
 
 _PAGE_OVERHEAD_BYTES: Final = 500  # Writing a row takes as long as writing this many more bytes.
+_LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
-_Page = tuple[int, list[bytearray]]
-"""The number of a page, and its buckets."""
+_END: Final = b"\1"
+
+_Page = tuple[int, list[bytes]]
+"""A page in the log: its number, and the entries of each bucket."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytearray]]).decode
+_decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
 
 
 class KeyIndex:
@@ -47,9 +52,8 @@ class KeyIndex:
 
         `salt` must be secret, so that no client can choose keys with the same bucket or hash.
         """
-        self._hasher: Final = blake2s(salt, digest_size=HASH_BYTES)
-        self._pages: Final = pages
-        self._buckets: Final = [bytearray() for _ in range(pages * BUCKETS_PER_PAGE)]
+        self._new_hasher: Final = blake2s(salt, digest_size=HASH_BYTES).copy
+        self._pages: Final = [_new_page([b""]) for _ in range(pages)]
         self._changes: list[bytes] = []  # The entries that changed since `take_records`. No value: a removed key.
         self._bytes_due = 0  # Bytes of pages that are still to be written for earlier changes.
         self._next_page = 0
@@ -60,15 +64,16 @@ class KeyIndex:
     def get(self, key: bytes) -> bytes | None:
         """The value of this key, or None."""
         name = self._hash(key)
-        bucket = self._buckets[self._bucket_of(name)]
-        at = bucket.find(name)
-        return None if at < 0 else bytes(bucket[at + _VALUE : at + _VALUE + bucket[at + HASH_BYTES]])
+        page = self._pages[self._page_of(name)]
+        start = _bucket_start(len(page), name)
+        at = page.find(name, start, start + BUCKET_BYTES)
+        return None if at < 0 else bytes(page[at + _VALUE : at + _VALUE + page[at + HASH_BYTES]])
 
     def replace(self, key: bytes, value: bytes | None) -> bytes | None:
         """Set the value of this key, or remove the key if the value is None. Returns the previous value."""
         name = self._hash(key)
-        entry = name + b"\0" if value is None else name + len(value).to_bytes() + value
-        before = _store(self._buckets[self._bucket_of(name)], name, entry)
+        entry = name + b"\0" if value is None else name + _LENGTHS[len(value)] + value
+        before = self._store(name, entry)
         if value != before:
             self._changes.append(entry)
         return before
@@ -81,11 +86,10 @@ class KeyIndex:
             entries = b"".join(changes[start : start + MAX_CHANGES_PER_RECORD])
             self._bytes_due += PAGE_BYTES_PER_CHANGED_BYTE * self._add_record(records, entries)
         while self._bytes_due > 0:
-            first = self._next_page * BUCKETS_PER_PAGE
-            page = self._next_page, self._buckets[first : first + BUCKETS_PER_PAGE]
+            page = self._next_page, _buckets_of(self._pages[self._next_page])
             self._note_page(self._next_page, self._next_record)
             self._bytes_due -= _PAGE_OVERHEAD_BYTES + self._add_record(records, page)
-        if len(self._page_records) == self._pages:  # These pages contain all changes before the first of them.
+        if len(self._page_records) == len(self._pages):  # These pages contain all changes before the first of them.
             for number in range(self._first_record, self._page_records[0]):
                 records[number] = None
             self._first_record = self._page_records[0]
@@ -99,13 +103,13 @@ class KeyIndex:
 
     def _note_page(self, page: int, record: int) -> None:
         """Note that this page is the newest in the log."""
-        self._next_page = (page + 1) % self._pages
+        self._next_page = (page + 1) % len(self._pages)
         self._page_records.append(record)
-        if len(self._page_records) > self._pages:
+        if len(self._page_records) > len(self._pages):
             self._page_records.popleft()
 
     def _load(self, log: Iterable[tuple[int, bytes]]) -> None:
-        loaded = [False] * self._pages
+        loaded = [False] * len(self._pages)
         for number, record in log:
             if not self._next_record:
                 self._first_record = number
@@ -115,38 +119,79 @@ class KeyIndex:
                 self._repeat(content, loaded)
             else:
                 page, buckets = content
-                self._buckets[page * BUCKETS_PER_PAGE : (page + 1) * BUCKETS_PER_PAGE] = buckets
+                self._pages[page] = _new_page(buckets)
                 self._note_page(page, number)
                 loaded[page] = True
 
     def _repeat(self, entries: bytes, loaded: list[bool]) -> None:
         """Repeat these changes, except those that a later page of the log contains."""
         has_all_pages = self._first_record > 0
-        at = 0
-        while at < len(entries):
-            name, end = entries[at : at + HASH_BYTES], at + _VALUE + entries[at + HASH_BYTES]
-            bucket = self._bucket_of(name)
-            if loaded[bucket // BUCKETS_PER_PAGE] or not has_all_pages:
-                _store(self._buckets[bucket], name, entries[at:end])
-            at = end
+        for entry in _split(entries):
+            if loaded[self._page_of(entry)] or not has_all_pages:
+                self._store(entry[:HASH_BYTES], entry)
+
+    def _store(self, name: bytes, entry: bytes) -> bytes | None:
+        """Add, replace or remove the entry with this hash. Returns its previous value."""
+        number = self._page_of(name)
+        page = self._pages[number]
+        start = _bucket_start(len(page), name)
+        stop = start + BUCKET_BYTES
+        at = page.find(name, start, stop)
+        if at < 0:
+            at = end = page.rfind(_END, start, stop)
+            before = None
+        else:
+            end = at + _VALUE + page[at + HASH_BYTES]
+            before = bytes(page[at + _VALUE : end])
+        new = entry if len(entry) > _VALUE else b""
+        if len(new) != end - at:  # The later entries of the bucket must move.
+            new += bytes(page[end:stop]).rstrip(b"\0")
+            if len(new) > stop - at:
+                self._pages[number] = _doubled(page)
+                return self._store(name, entry)
+            new, end = new.ljust(stop - at, b"\0"), stop
+        page[at:end] = new
+        return before
 
     def _hash(self, key: bytes) -> bytes:
-        hasher = self._hasher.copy()
+        hasher = self._new_hasher()
         hasher.update(key)
         return hasher.digest()
 
-    def _bucket_of(self, name: bytes) -> int:
-        return (name[0] << 16 | name[1] << 8 | name[2]) % len(self._buckets)
+    def _page_of(self, name: bytes) -> int:
+        """The number of the page for this hash or entry."""
+        return (name[0] << 8 | name[1]) % len(self._pages)
 
 
-def _store(bucket: bytearray, name: bytes, entry: bytes) -> bytes | None:
-    """Add, replace or remove the entry with this hash. Returns its previous value."""
-    new = entry if len(entry) > _VALUE else b""
-    at = bucket.find(name)
-    if at < 0:
-        bucket.extend(new)
-        return None
-    end = at + _VALUE + bucket[at + HASH_BYTES]
-    before = bytes(bucket[at + _VALUE : end])
-    bucket[at:end] = new
-    return before
+def _bucket_start(page_bytes: int, name: bytes) -> int:
+    """The offset of the bucket for this hash or entry, in a page of this size."""
+    return (name[2] << 16 | name[3] << 8 | name[4]) * BUCKET_BYTES % page_bytes
+
+
+def _new_page(buckets: list[bytes]) -> bytearray:
+    """A page whose buckets have these entries."""
+    return bytearray().join([(entries + _END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])
+
+
+def _buckets_of(page: bytearray) -> list[bytes]:
+    """The entries of each bucket of this page."""
+    data = bytes(page)
+    return [data[at : data.rfind(_END, at, at + BUCKET_BYTES)] for at in range(0, len(data), BUCKET_BYTES)]
+
+
+def _doubled(page: bytearray) -> bytearray:
+    """A page with the same entries in twice as many buckets."""
+    buckets, size = _buckets_of(page), 2 * len(page)
+    parts: list[list[bytes]] = [[] for _ in range(2 * len(buckets))]
+    for entry in _split(b"".join(buckets)):
+        parts[_bucket_start(size, entry) // BUCKET_BYTES].append(entry)
+    return _new_page([b"".join(entries) for entries in parts])
+
+
+def _split(entries: bytes) -> Iterator[bytes]:
+    """Each of these entries."""
+    at = 0
+    while at < len(entries):
+        end = at + _VALUE + entries[at + HASH_BYTES]
+        yield entries[at:end]
+        at = end

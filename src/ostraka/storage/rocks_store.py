@@ -42,8 +42,8 @@ MIN_REFERRED_BYTES: Final = 16 << 10
 MISSES_BEFORE_INDEX = 1 << 16
 """See `Backing.misses_before_index`. A table's cache holds about this many small rows."""
 
-INDEX_PAGES = 1 << 14
-"""Number of pages of a new index. With ten million keys, each bucket has 38 of them."""
+INDEX_PAGES = 2048
+"""Number of pages of a new index. With ten million keys, doubling a page takes a few milliseconds."""
 
 
 class RocksReader:

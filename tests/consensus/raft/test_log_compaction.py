@@ -6,10 +6,10 @@ import pytest
 
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.log_compaction import compactable
-from ostraka.consensus.raft.messages import Append, Appended, Installed, SnapshotOffer
+from ostraka.consensus.raft.messages import Append, Appended, Installed, SnapshotOffer, Vote
 from ostraka.model.effects import Commit, Compact, FetchSnapshot, InstallSnapshot, MembersActive, TakeSnapshot
 from ostraka.model.engine import Settings
-from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotTaken
+from ostraka.model.events import Applied, LinkDown, LinkUp, SnapshotFetched, SnapshotInstalled, SnapshotTaken
 from ostraka.model.ids import ORIGIN, Position
 from ostraka.model.requests import Batch, Entry, Kind, Members, SnapshotMeta
 
@@ -151,3 +151,19 @@ def test_a_leader_takes_one_snapshot_and_offers_it_with_every_heartbeat() -> Non
     lone.receive(3, Appended(1, True, 4, 0))
     lone.propose(9)
     assert {peer for send in lone.sends(Append) for peer in send.to} == {2, 3}
+
+
+@pytest.mark.parametrize("event", [LinkUp(3), LinkDown(3)])
+def test_a_follower_that_connects_after_the_election_gets_no_needless_snapshot(event: LinkUp | LinkDown) -> None:
+    """The leader does not know the follower's log yet, so it must first ask whether the log ends like its own."""
+    lone = Lone(tail=0, compact_every=1).follow(1, 1, 1, commit=3)
+    lone.do(Applied(3, 3))
+    lone.campaign()
+    lone.receive(2, Vote(lone.replica.term, True))
+    lone.save()
+    assert lone.replica.log.first == 4
+    lone.do(event)
+    assert not lone.all(TakeSnapshot)
+    lone.wake()
+    assert not lone.all(TakeSnapshot)
+    assert [send.message.prev for send in lone.sends(Append) if 3 in send.to] == [(1, 3)]

@@ -4,7 +4,9 @@
 
 Both clusters run all the time. In each round, 64 callers overwrite random keys in one cluster, and then in the other.
 So changes of the machine's speed affect both alike. The CPU time includes all work between the rounds, such as
-RocksDB's compactions. The small cluster has three members, 10,000 keys and one watcher of another key.
+RocksDB's compactions. It does not include the first rounds, after which a large table fills its index once.
+
+The small cluster has three members, 10,000 keys and one watcher of another key.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from ostraka.client import AsyncClient, Put
 SIZES = {"keys": 10_000_000, "watchers": 1000, "members": 7}
 ROUND_SECONDS = 3.0
 WARMUP_ROUNDS = 5
+MAX_IDLE_CPU_US = 50_000  # CPU time of an idle member in a second.
 PUTS_PER_TRANSACTION = 100
 FILLING_CALLERS = 8
 
@@ -67,6 +70,13 @@ class Loaded:
         if sample.void:
             raise LoadFailed(sample.void)
 
+    async def await_idle(self) -> None:
+        """Wait until the members have filled their indexes, and finished their compactions."""
+        before, now = 0, (await self.usage())[1]
+        while now - before >= MAX_IDLE_CPU_US * self.shape.members:
+            await asyncio.sleep(1)
+            before, now = now, (await self.usage())[1]
+
     async def usage(self) -> tuple[int, int]:
         """The number of writes so far, and the CPU time of all members in µs."""
         revision = (await self._client.put("revision", b"")).revision
@@ -101,6 +111,8 @@ async def compare(large: Shape, rounds: int) -> None:
     async with AsyncExitStack() as stack:
         clusters = [await start(shape, driver, stack) for shape in (large, Shape())]
         await alternate(clusters, WARMUP_ROUNDS)
+        for each in clusters:
+            await each.await_idle()
         before = [await each.usage() for each in clusters]
         await alternate(clusters, rounds)
         costs = []

@@ -25,7 +25,7 @@ from tests.database.local_database import LocalDatabase
 @pytest.fixture
 def with_outdated_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The data directory of a member that has ended with outdated rows. Its keys and values are `NEWEST`."""
-    monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", 1)
+    monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", 0)
     monkeypatch.setattr(rocks_store, "INDEX_PAGES", 2)
     directory, prefix = tmp_path / "n1", Descriptor().prefix(DEFAULT_GROUP)
     write(directory, LocalDatabase(DictTable()))

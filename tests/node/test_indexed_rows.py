@@ -23,10 +23,10 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
 class IndexedCluster(Cluster):
-    """A cluster whose tables begin an index with their first put."""
+    """A cluster whose tables have an index."""
 
     def start(self, number, files=None, store=None, voters=(1, 2, 3)):
-        return super().start(number, files, store or MemoryStore(self.loop.call_soon, 1), voters)
+        return super().start(number, files, store or MemoryStore(self.loop.call_soon, 0), voters)
 
     def outdate(self) -> Node:
         """Store the values `OLD`, and put the values `NEW`. Returns the leader."""

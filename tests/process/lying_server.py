@@ -71,6 +71,6 @@ if __name__ == "__main__":
     shrink(COMPACTS in os.environ)
     if KEEPS_DEFERRED in os.environ:  # A flush then leaves outdated copies, as it does in a large table.
         deferred.ROWS_PER_COMMIT = 0
-    if BEGINS_INDEX in os.environ:  # The first put then begins a small index.
-        rocks_store.MISSES_BEFORE_INDEX, rocks_store.INDEX_PAGES = 1, 2
+    if BEGINS_INDEX in os.environ:  # The member then begins a small index.
+        rocks_store.MISSES_BEFORE_INDEX, rocks_store.INDEX_PAGES = 0, 2
     sys.exit(main())

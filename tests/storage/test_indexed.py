@@ -15,7 +15,7 @@ from ostraka.storage import deferred, indexed, rocks_store
 from ostraka.storage import table as table_module
 from ostraka.storage.backing import Batch, successor
 from ostraka.storage.deferred import FIRST_ORIGINAL
-from ostraka.storage.indexed import INDEX_LOG, INDEX_SETTINGS
+from ostraka.storage.indexed import FIRST_UNINDEXED, INDEX_LOG, INDEX_SETTINGS
 from ostraka.storage.memory_store import MemoryStore
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.rocks_store import RocksStore
@@ -81,11 +81,18 @@ class IndexedHistory(History):
         assert self.table.summary(key) in (before, before and summarize(before))
         super().put(key, b"h%08d" % (self.revision + 1) + value, reads=False)
 
+    def create(self, keys: list[bytes]) -> None:
+        """Create these keys without caching them, so that their next change is a miss."""
+        for key in keys:
+            super().put(key, b"h%08d" % (self.revision + 1), reads=False)
+        self.table.commit()
+
     def has_index(self) -> bool:
         return self.store.read(P + INDEX_SETTINGS) is not None
 
     def outdate(self) -> None:
         """Begin an index. Store the value `old` for all `KEYS`, and put the value `new`."""
+        self.create(OTHER_KEYS[:MISSES])
         self.change(OTHER_KEYS[:MISSES], b"other")
         self.change(KEYS, b"old")
         self.change(KEYS, b"new")
@@ -141,23 +148,23 @@ def cached(history: IndexedHistory) -> IndexedHistory:
 
 
 def test_an_index_begins_after_enough_misses(cached: IndexedHistory) -> None:
+    cached.create([b"c1", *OTHER_KEYS])
     for _ in range(3):
         cached.change(OTHER_KEYS[: MISSES - 1], b"")
         cached.table.commit_all()
     assert not cached.has_index()
     cached.change([b"c1"], b"")
+    cached.table.commit_all()
     assert cached.has_index()
 
 
-def test_keys_that_come_and_go_begin_no_index(cached: IndexedHistory) -> None:
-    for key in OTHER_KEYS:
-        cached.change([key], b"")
-        cached.delete(key)
-        cached.table.commit()
+def test_new_keys_begin_no_index(cached: IndexedHistory) -> None:
+    cached.change(OTHER_KEYS, b"")
     assert not cached.has_index()
 
 
 def test_keys_that_are_read_before_their_put_begin_no_index(cached: IndexedHistory) -> None:
+    cached.create(OTHER_KEYS)
     for key in OTHER_KEYS:
         cached.put(key, b"", reads=True)
         cached.table.commit()
@@ -172,6 +179,7 @@ def test_changes_of_large_rows_begin_no_index(history: IndexedHistory) -> None:
 
 def test_a_table_without_summaries_begins_no_index(history: IndexedHistory) -> None:
     history.table = history.store.table(P, 0, COPIES, find_copy)
+    history.create(OTHER_KEYS)
     history.change(OTHER_KEYS, b"")
     assert not history.has_index()
 
@@ -186,6 +194,7 @@ def test_formats_before_6_begin_no_index(tmp_path: Path, number: int, monkeypatc
             history.store.use_newest_format()
     history.reopen()
     with closing(history.store):
+        history.create(OTHER_KEYS)
         for value in (b"1", b"2", b"3"):
             history.change([*KEYS, *OTHER_KEYS], value)
         assert history.store.read(b"\0format") == b"%d" % number and not history.has_index()
@@ -196,17 +205,18 @@ def test_formats_before_6_begin_no_index(tmp_path: Path, number: int, monkeypatc
         history.check()
 
 
-@pytest.mark.parametrize("commits", [0, 1, 3, 4], ids="crash after {} commits".format)
+@pytest.mark.parametrize("commits", [0, 1, 8, 9], ids="crash after {} commits".format)
 def test_deferred_copies_are_written_before_the_index_begins(
     cached: IndexedHistory, commits: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 2)
+    cached.create(OTHER_KEYS)
     cached.defer(KEYS)
     cached.change(OTHER_KEYS[:MISSES], b"")
     for _ in range(commits):
         assert cached.has_extra_row() and not cached.has_index()
         cached.change([b"c0", b"c6"], b"meanwhile")
-    assert cached.has_index() == (commits == 4) != cached.has_extra_row()
+    assert cached.has_index() == (commits == 9) != cached.has_extra_row()
     cached.reopen()
     cached.check()
     cached.change(OTHER_KEYS[MISSES:], b"")
@@ -216,16 +226,42 @@ def test_deferred_copies_are_written_before_the_index_begins(
     cached.check()
 
 
-def test_a_key_from_before_enters_the_index_with_its_next_put(history: IndexedHistory) -> None:
-    history.change(KEYS, b"before")
-    history.change(OTHER_KEYS, b"")
-    assert history.has_index() and history.table.summary(b"c1") == history.rows[b"c1"]
+@pytest.mark.parametrize("crashes", [False, True])
+def test_commits_add_the_stored_copies_to_a_new_index(
+    history: IndexedHistory, crashes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(indexed, "FILLED_ROWS", 4)
+    history.change([b"c0"], history.large_value())
+    history.create([*KEYS[1:], *OTHER_KEYS])
+    history.change(OTHER_KEYS[:MISSES], b"")
+    assert history.table.is_filling_index() and history.table.summary(b"cY") == history.rows[b"cY"]
+    for value in (b"first", b"second"):  # This key enters the index before its turn, and its copy becomes outdated.
+        history.change([b"cZ"], value)
+    if crashes:
+        history.reopen()
+        history.table.put(b"a", b"")
+        history.rows[b"a"] = b""
+        history.table.commit()
+    while history.table.is_filling_index():
+        history.check()
+        history.table.commit()
+    history.reopen()
+    small = [*KEYS[1:], *OTHER_KEYS]
+    assert [history.table.summary(key) for key in small] == [summarize(history.rows[key]) for key in small]
+    assert history.table.summary(b"c0") == history.rows[b"c0"] and history.table.get(FIRST_UNINDEXED) is None
     history.check()
-    history.change([b"c1"], b"first")
+
+
+def test_an_index_is_filled_only_with_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
+    history.create([*KEYS, *OTHER_KEYS])
+    with monkeypatch.context() as full:
+        full.setattr(history.store, "has_spare_room", lambda: False)
+        history.change(OTHER_KEYS, b"")
+        assert history.has_index() and not history.table.is_filling_index()
+        assert history.table.summary(b"c1") == history.rows[b"c1"]
+    history.reopen()
+    history.change([b"c2"], b"")
     assert history.table.summary(b"c1") == summarize(history.rows[b"c1"])
-    history.change([b"c1"], b"second")
-    assert history.outdated() == [b"c1"]
-    history.check()
 
 
 # Changes and reads.

@@ -309,7 +309,7 @@ class Group(Driver):
             self._uncommitted = 0
             self.table.put(APPLIED, _encode(self.meta))
         self.table.commit()
-        if self.table.is_writing_deferred():
+        if self.table.is_writing_deferred() or self.table.is_filling_index():
             self._host.commit_later(self)
 
     def on_flushed(self, index: Index) -> None:

@@ -47,7 +47,7 @@ class Backing(Protocol):
 
     @property
     def misses_before_index(self) -> int:
-        """Number of copies that a table must look up in the store to change them, before it begins an index."""
+        """Number of copies that a table must read from the store to change them, before it begins an index."""
 
     def new_index_settings(self) -> bytes | None:
         """The settings for a new index; None if an index is not allowed yet. See `storage.indexed`."""

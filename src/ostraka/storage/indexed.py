@@ -30,6 +30,15 @@ INDEX_SETTINGS: Final = b"\0index"
 INDEX_LOG: Final = b"\0index "
 """Prefix of the rows of the index's log. The number of the record follows."""
 
+FIRST_UNINDEXED: Final = b"\0unindexed"
+"""Key of a row that exists while a new index is filled. Its value is the key of the next copy to add."""
+
+FILLED_ROWS = 500
+"""Maximum number of stored copies that one commit adds to a new index. This takes about 3 ms."""
+
+FILLED_BYTES: Final = 1 << 20
+"""Maximum size in bytes of these copies."""
+
 MAX_REFRESHED_BYTES = 1 << 20
 """Size in bytes of the outdated copies that one commit refreshes. Scans don't collect more of them."""
 
@@ -49,7 +58,7 @@ class IndexedRows:
     """The committed rows of a table that has an index. Keys include the table's prefix, as in a `Backing`."""
 
     def __init__(self, backing: Backing, prefix: bytes, copies: bytes, summaries: Summaries, settings: bytes) -> None:
-        """Load the index. `copies`: the prefix of the copies within the table."""
+        """Load the index, or begin one if the store lacks its settings. `copies`: their prefix within the table."""
         self._backing: Final = backing
         self._prefix: Final = prefix
         self._copies: Final = prefix + copies
@@ -63,6 +72,8 @@ class IndexedRows:
         self._kept: Final[WeakValueDictionary[int, OrderedDict[bytes, bytes | None]]] = WeakValueDictionary()
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
         self._refreshed_bytes = 0
+        self._unindexed = backing.read(prefix + FIRST_UNINDEXED) if backing.read(prefix + INDEX_SETTINGS) else copies
+        self.is_filling = False  # True if the last commit has added stored copies to the index, and more remain.
         self._is_ahead = False  # True while the index has changes that the store lacks; stays true after an error.
 
     def summary(self, key: bytes) -> bytes | None:
@@ -95,6 +106,7 @@ class IndexedRows:
         self._require_consistent()
         self._is_ahead = True
         rows = self._take_refreshed()
+        self._fill(rows)
         views = list(self._kept.values())
         for key, row in batch.items():
             if key.startswith(self._copies):
@@ -109,6 +121,25 @@ class IndexedRows:
             rows[self._log + number.to_bytes(8)] = record
         self._backing.write(rows, appended)
         self._is_ahead = False
+
+    def _fill(self, rows: Batch) -> None:
+        """Add the next stored copies to the index, and note the progress in these rows."""
+        self.is_filling = False
+        if self._unindexed is None:
+            return
+        if not self._backing.has_spare_room():
+            rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
+            return
+        stored = self._backing.items(self._prefix + self._unindexed, successor(self._copies), False)
+        self._unindexed, size = None, 0
+        for count, (key, row) in enumerate(stored):
+            if count == FILLED_ROWS or size >= FILLED_BYTES:
+                self._unindexed, self.is_filling = key[len(self._prefix) :], True
+                break
+            size += len(row)
+            if len(row) < self._backing.min_referred_bytes and self.summary(key) is None:
+                self._index.replace(key[self._name :], self._summarize(row))
+        rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
 
     def _take_refreshed(self) -> Batch:
         """The refreshed copies to write. Those whose keys have changed or left the index since the scan are dropped."""

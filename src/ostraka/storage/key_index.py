@@ -37,7 +37,7 @@ _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
 _END: Final = b"\1"
 
-_Page = tuple[int, list[bytes]]
+_Page = tuple[int, list[memoryview]]
 """A page in the log: its number, and the entries of each bucket."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -173,10 +173,10 @@ def _new_page(buckets: list[bytes]) -> bytearray:
     return bytearray().join([(entries + _END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])
 
 
-def _buckets_of(page: bytearray) -> list[bytes]:
+def _buckets_of(page: bytearray) -> list[memoryview]:
     """The entries of each bucket of this page."""
-    data = bytes(page)
-    return [data[at : data.rfind(_END, at, at + BUCKET_BYTES)] for at in range(0, len(data), BUCKET_BYTES)]
+    data = memoryview(page)
+    return [data[at : page.rfind(_END, at, at + BUCKET_BYTES)] for at in range(0, len(page), BUCKET_BYTES)]
 
 
 def _doubled(page: bytearray) -> bytearray:

@@ -135,7 +135,7 @@ class Table:
         self._stored_first: bytes | None = None  # The stored value of the row `FIRST_ORIGINAL`.
         self._summaries: Final = summaries
         self._index: IndexedRows | None = None
-        self._misses = 0  # Number of small copies that were looked up in the store for a change, minus the deletions.
+        self._misses = 0  # Number of small copies that were looked up in the store for a change.
         if summaries is not None and (settings := self.peek(INDEX_SETTINGS)) is not None:
             self._use_index(settings)
         if find_copy is not None:
@@ -165,7 +165,7 @@ class Table:
             return value
         is_cached = full in self._hot or full in self._warm
         value = self.get(key)
-        if not is_cached and (value is None or len(value) < self._large_bytes):
+        if not is_cached and value is not None and len(value) < self._large_bytes:
             self._misses += 1
         return value
 
@@ -184,8 +184,6 @@ class Table:
         self._write_later(key, value)
 
     def delete(self, key: bytes) -> None:
-        if self._misses and self._copies is not None and key.startswith(self._copies[0]):
-            self._misses -= 1  # Keys that come and go don't make a table large.
         self._write_later(self._prefix + key, None)
 
     def append(self, key: bytes, value: bytes) -> None:
@@ -309,7 +307,7 @@ class Table:
         first = deferred.first_original if deferred.rows else None
         if first != self._stored_first:
             self._pending[self._prefix + FIRST_ORIGINAL] = self._stored_first = first
-        if self._pending or self._appended or self.is_refreshing():
+        if self._pending or self._appended or self.is_refreshing() or self.is_filling_index():
             large = self._replace_copies() if self._large else []
             if self._index is None:
                 self._write(self._pending, self._appended)
@@ -340,6 +338,10 @@ class Table:
     def is_refreshing(self) -> bool:
         """True if scans have found outdated copies, which the next commit refreshes."""
         return self._index is not None and bool(self._index.refreshed)
+
+    def is_filling_index(self) -> bool:
+        """True if the next commits add stored copies to a new index."""
+        return self._index is not None and self._index.is_filling
 
     def refresh_copies(self) -> Iterator[None]:
         """Find all outdated copies, in steps. Commit after each step, so that the store forgets their old values.

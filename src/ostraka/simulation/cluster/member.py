@@ -225,8 +225,8 @@ class Member:
         )
 
     def _new_store(self) -> MemoryStore:
-        """An empty store. Members with even ids begin an index early, so tables with and without one are compared."""
-        return MemoryStore(self._flush, misses_before_index=UNLIMITED if self.id % 2 else self.id - 2)
+        """An empty store. Members with even ids have an index, so tables with and without one are compared."""
+        return MemoryStore(self._flush, misses_before_index=UNLIMITED if self.id % 2 else 0)
 
     def _flush(self, callback: Callable[[], None]) -> None:
         """Flush the table after a random delay."""

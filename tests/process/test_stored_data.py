@@ -28,7 +28,7 @@ from tests.process.stored.make import ask
 from tests.process.test_recover import has_newest_format
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {"5ef2a39": 2, "2612f77": 2, "8334091": 2, "0aa8a0c": 3, "6f7f7b1": 4, "8b53f35": 5, "623c4dd": 6}
+TABLE_FORMATS = {"5ef2a39": 2, "2612f77": 2, "8334091": 2, "0aa8a0c": 3, "6f7f7b1": 4, "8b53f35": 5, "3e78bd9": 6}
 """The format of the table that each version has made with Raft."""
 
 
@@ -95,7 +95,7 @@ def test_the_stored_table_of_format_5_has_an_outdated_copy(tmp_path: Path) -> No
 
 def test_the_stored_table_of_format_6_has_an_index_and_an_outdated_copy(tmp_path: Path) -> None:
     """The log does not repeat the key's last change, so a member must find it with the index."""
-    with open_table("623c4dd", tmp_path / "table") as store:
+    with open_table("3e78bd9", tmp_path / "table") as store:
         prefix = Descriptor().prefix(DEFAULT_GROUP)
         table, indexed = store.table(prefix), store.table(prefix, COPIES, find_copy, SUMMARIES)
         assert table.get(INDEX_SETTINGS) is not None and table.get(FIRST_ORIGINAL) is None

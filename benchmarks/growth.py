@@ -14,11 +14,12 @@ from __future__ import annotations
 import argparse
 import asyncio
 import signal
+import time
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
 from filling import VALUES
-from versus.cluster import Cluster
+from versus.cluster import Cluster, healthy, launch
 from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, build
 from versus.main import FIRST_LOAD, bench_directory, find_ostraka, positive_int, stop_on_signal
 from versus.usage import cpu_us, describe_machine, memory_kib
@@ -45,6 +46,7 @@ class Loaded:
 
     def __init__(self, shape: Shape, cluster: Cluster, client: AsyncClient, driver: Driver) -> None:
         self.shape = shape
+        self._cluster = cluster
         self._nodes = cluster.nodes
         self._client = client
         self._driver = replace(driver, most_keys=shape.keys, most_bytes=shape.keys * VALUE_BYTES)
@@ -81,6 +83,19 @@ class Loaded:
         """The number of writes so far, and the CPU time of all members in µs."""
         revision = (await self._client.put("revision", b"")).revision
         return revision, sum(cpu_us(node.process.pid) for node in self._nodes)
+
+    async def restart_seconds(self) -> float:
+        """Kill the last member after a round of puts. Returns the time from its start until it is healthy."""
+        await self.run_round()
+        node = self._nodes[-1]
+        node.process.kill()
+        node.process.wait()
+        began = time.perf_counter()
+        self._nodes[-1] = node = replace(node, process=launch(node.process.args, node.log))
+        while not healthy(node):
+            self._cluster.check()
+            await asyncio.sleep(0.05)
+        return time.perf_counter() - began
 
     def memory_mib(self) -> int:
         """The largest peak memory of a member."""
@@ -120,7 +135,9 @@ async def compare(large: Shape, rounds: int) -> None:
             last, ended = await each.usage()
             costs.append((ended - began) / (last - first) / each.shape.members)
             print(f"{each.shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {each.memory_mib()} MiB")
-        print(f"In the larger cluster, a put costs each member {costs[0] / costs[1]:.2f} times as much.")
+        print(f"In the larger cluster, a put costs each member {costs[0] / costs[1]:.2f} times as much.", flush=True)
+        restarts = [f"{await clusters[0].restart_seconds():.1f} s" for _ in range(4)]
+        print("Its member is healthy after SIGKILL and a start in", ", ".join(restarts))
 
 
 def main() -> None:

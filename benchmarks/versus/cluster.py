@@ -13,7 +13,7 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -121,16 +121,7 @@ class Cluster:
             if keys is not None:
                 command += ["--node-key", str(keys / f"{name}.key"), "--cluster-keys", str(keys / CLUSTER_KEYS_FILE)]
             log = self.directory / f"{name}.log"
-            with log.open("wb") as output:
-                process = subprocess.Popen(
-                    command,
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=subprocess.STDOUT,
-                    env=environment(),
-                    start_new_session=True,  # Ctrl-C reaches only this process, which then stops the nodes.
-                )
-            self.nodes.append(Node(name, client, log, process))
+            self.nodes.append(Node(name, client, log, launch(command, log)))
         self._await_ready()
 
     def _await_ready(self) -> None:
@@ -157,6 +148,19 @@ class Cluster:
                 os.killpg(node.process.pid, signal.SIGKILL)
             node.process.wait()
         self.nodes.clear()
+
+
+def launch(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+    """Start a node, which writes its output to a new file."""
+    with log.open("wb") as output:
+        return subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            env=environment(),
+            start_new_session=True,  # Ctrl-C reaches only this process, which then stops the nodes.
+        )
 
 
 def node_flags(name: str, data: Path, client: str, peer: str, everyone: str) -> Iterator[str]:

@@ -112,3 +112,10 @@ def test_the_groups_of_a_sharded_keyspace_defer_no_rows():
     tables = [stored(cluster.nodes[1], group) for group in groups]
     assert [values(rows)[b"a"] for rows in tables if b"ca" in rows] == [b"2"]
     assert not any(FIRST_ORIGINAL in rows for rows in tables)
+
+
+def test_a_compaction_of_the_store_first_writes_the_deferred_rows():
+    """Otherwise it would keep the old values on the disk."""
+    leader = defer(Cluster())
+    leader.host.compact(lambda failure: None)
+    assert is_written(leader)

@@ -157,6 +157,31 @@ def test_refreshing_takes_several_steps_and_commits_the_last_one(monkeypatch):
     assert at_the_end == [NEW]
 
 
+def test_callers_that_come_during_a_refresh_share_the_next_one(monkeypatch):
+    cluster = IndexedCluster()
+    leader, passes, ended = cluster.outdate(), [], []
+    refresh = leader.default.table.refresh_copies
+    monkeypatch.setattr(leader.default.table, "refresh_copies", lambda: passes.append(1) or refresh())
+    for _ in range(5):
+        leader.default.refresh_copies(lambda: ended.append(len(passes)))
+    cluster.wait(0.1)
+    assert ended == [1, 2, 2, 2, 2]
+
+
+def test_an_idle_member_fills_its_index(monkeypatch):
+    monkeypatch.setattr(indexed, "FILLED_ROWS", 1)
+    cluster = Cluster()
+    leader = cluster.leader(DEFAULT_GROUP)
+    for key, value in OLD.items():
+        cluster.do(c.Put(key, value))
+    cluster.wait(0.1)
+    leader.store.misses_before_index = 0
+    leader.default.commit_table()
+    assert indexed.FIRST_UNINDEXED in stored(leader)
+    cluster.wait(0.1)
+    assert indexed.FIRST_UNINDEXED not in stored(leader)
+
+
 def test_refreshing_continues_in_the_table_of_a_snapshot(monkeypatch):
     """The second step is held back until the snapshot is installed."""
     cluster = with_short_logs()

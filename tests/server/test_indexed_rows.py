@@ -9,6 +9,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database import commands as c
+from ostraka.model.requests import Request
 from ostraka.server.services import ranges
 from ostraka.server.services.member import Member
 from ostraka.server.services.router import router_of
@@ -108,6 +109,17 @@ def test_a_live_watcher_gets_the_previous_values(other_range):
         (b"", b"", b"2"),
     ]
     assert changes(without)[:2] == [(b"", b"", b"2"), (b"", b"", b"3")]
+
+
+def test_a_compaction_in_the_same_entry_takes_no_previous_value_from_a_watcher():
+    world = IndexedWorld()
+    listening, group = world.watch_keys(key=b"a", prev_kv=True), world.node.default
+    applied, revision = group.applied, group.query(c.ReadStatus()).revision
+    for command in (c.Put(b"a", b"2"), c.Compact(revision + 1)):
+        group.propose(Request(c.encode(command)), lambda *_: None)
+    world.settle()
+    assert group.applied == applied + 1 and group.query(c.ReadStatus()).compact_revision == revision + 1
+    assert changes(listening) == [(b"a", b"1", b"2")]
 
 
 def test_a_watcher_gets_the_previous_values_from_the_history_and_then_live():

@@ -48,8 +48,9 @@ BUGS = {
 
 @pytest.mark.parametrize("workload", HISTORIES)
 def test_the_checker_finds_a_mutant(workload: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for heard in ("entry", "read"):
-        monkeypatch.setattr(Replay, heard, lambda *_: None)
+    monkeypatch.setattr(Replay, "entry", lambda replay, entry, outcome: outcome)
+    monkeypatch.setattr(Replay, "read", lambda *_: None)
+    monkeypatch.setattr("ostraka.simulation.judges.judge.is_same_outcome", lambda *_: True)
     monkeypatch.setattr("ostraka.simulation.judges.judge.Judge.compare_tables", lambda judge: None)
     BUGS[workload](monkeypatch)
     with pytest.raises(SeedFailed, match=r"failures: |lost|the total is|not strictly"):

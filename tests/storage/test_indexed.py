@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -610,3 +611,12 @@ def test_a_missing_original_row_is_corruption_also_in_memory() -> None:
     history.store.write({P + original_key(history.rows[b"c1"]): None}, {})
     with pytest.raises(Corruption):
         history.table.get(b"c1")
+
+
+@pytest.mark.parametrize(("free_mib", "has_room"), [(120, True), (8, False)])
+def test_spare_room_depends_on_the_size_of_the_disk(
+    tmp_path: Path, free_mib: int, has_room: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(RocksStore(tmp_path, lambda callback: None)) as store:
+        monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(total=160 << 20, free=free_mib << 20))
+        assert store.has_spare_room() == has_room

@@ -400,10 +400,18 @@ class Database:
             return error_messages.COMPACTED
         if command.revision > state.revision:
             return error_messages.FUTURE_REVISION
+        self._changes = [self._with_previous_value(change) for change in self._changes]
         start = compaction.sweep_start(state.compact_revision)
         state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
         state.compact_revision = command.revision
         return CompactDone(state.revision)
+
+    def _with_previous_value(self, change: Change) -> Change:
+        """The change with its whole previous value, which watchers can't read after a compaction."""
+        if change.old is None or change.old.key:
+            return change
+        (row,) = mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1)
+        return Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
 
     def _sweep_on_demand(self, command: Sweep) -> Reply:
         if self._state.sweep_from is not None:

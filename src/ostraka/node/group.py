@@ -25,6 +25,7 @@ from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
 from ostraka.node.driver import Driver
 from ostraka.node.reads import ReadWaiters, Ready
+from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import rejection_error, stopped_error, stranded_error
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshot_transfer import CertifiedPull, HeldSnapshots, SnapshotPull, run_in_steps
@@ -112,6 +113,7 @@ class Group(Driver):
         self._held_snapshots: Final = HeldSnapshots(host.upkeep.chunk_bytes)
         self._pull: SnapshotPull | None = None
         self._handlers: Final = self._effect_handlers()
+        self.refresh_copies: Final = Refresher(host, self).begin
 
     def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members) -> None:
         """Restore the engine from the durable state and its position."""
@@ -226,21 +228,6 @@ class Group(Driver):
         """A snapshot of the applied state, for longer reads. The caller releases it. Raises StorageError."""
         self.commit_table()
         return self.table.pin()
-
-    def refresh_copies(self, done: Callable[[], None]) -> None:
-        """Replace all outdated copies, in steps, so that a compaction removes their values. Then call `done`."""
-        table, steps = self.table, self.table.refresh_copies()
-
-        def step() -> None:
-            self.commit_table()
-            if table is not self.table:  # A snapshot has replaced the state.
-                self.refresh_copies(done)
-            elif next(steps, steps) is None:
-                self._host.clock.call_soon(partial(self._host.unless_stalled, step))
-            else:
-                done()
-
-        self._host.attempt(step)
 
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the applied state, without a state that a snapshot replaced."""

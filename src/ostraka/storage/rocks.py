@@ -121,7 +121,8 @@ class Compactor:
 
     def has_spare_room(self) -> bool:
         """True if the disk is far from full, even after the next compactions."""
-        return shutil.disk_usage(self._path).free > 2 * (self.backlog() + SPARE)
+        disk = shutil.disk_usage(self._path)
+        return disk.free > self.backlog() + 2 * _spare_bytes(disk.total)
 
     def flushed(self) -> None:
         """Count a flush. After every `FLUSHES_PER_MERGE` flushes, begin to merge small files of the history."""
@@ -157,7 +158,7 @@ class Compactor:
     def _require_room(self, needed: int) -> None:
         """Raise Overloaded unless the disk has room for this number of bytes, and for other writes."""
         disk = shutil.disk_usage(self._path)
-        spare = min(SPARE, disk.total // 32)
+        spare = _spare_bytes(disk.total)
         if disk.free < needed + spare:
             raise Overloaded(
                 f"a compaction needs {needed} bytes of free space for its files, and {spare} bytes for other writes, "
@@ -251,6 +252,11 @@ class Compactor:
             return int(family.property_int_value(name) or 0)
         except Exception as error:
             raise storage_error(self._path, error) from error
+
+
+def _spare_bytes(disk_bytes: int) -> int:
+    """The space that a compaction must leave free on a disk of this size: see `SPARE`."""
+    return min(SPARE, disk_bytes // 32)
 
 
 def _overlapping(files: list[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -73,7 +73,7 @@ class Loaded:
             raise LoadFailed(sample.void)
 
     async def await_idle(self) -> None:
-        """Wait until the members have filled their indexes, and finished their compactions."""
+        """Wait until the members have applied all puts, filled their indexes, and finished their compactions."""
         before, now = 0, (await self.usage())[1]
         while now - before >= MAX_IDLE_CPU_US * self.shape.members:
             await asyncio.sleep(1)
@@ -108,6 +108,7 @@ async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
     client = await stack.enter_async_context(AsyncClient([cluster.nodes[0].client_url], timeout=60))
     loaded = Loaded(shape, cluster, client, driver)
     await loaded.fill()
+    await loaded.await_idle()
     for number in range(shape.watchers):
         stack.callback(asyncio.create_task(loaded.watch(number)).cancel)
     return loaded

@@ -4,7 +4,7 @@
 
 Both clusters run all the time. In each round, 64 callers overwrite random keys in one cluster, and then in the other.
 So changes of the machine's speed affect both alike. The CPU time includes all work between the rounds, such as
-RocksDB's compactions. It does not include the first rounds, after which a large table fills its index once.
+RocksDB's compactions. It excludes the warm-up rounds, and the time that a large table then needs to fill its index.
 
 The small cluster has three members, 10,000 keys and one watcher of another key.
 """
@@ -42,7 +42,7 @@ class Shape:
 
 
 class Loaded:
-    """A running cluster, and its load."""
+    """A running cluster, and the driver that generates its load."""
 
     def __init__(self, shape: Shape, cluster: Cluster, client: AsyncClient, driver: Driver) -> None:
         self.shape = shape
@@ -115,7 +115,7 @@ async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
 
 
 async def alternate(clusters: list[Loaded], rounds: int) -> None:
-    """Load the clusters in turn. Each goes first in every second round."""
+    """Run the load on one cluster after the other. The order is reversed in every second round."""
     for number in range(rounds):
         for each in reversed(clusters) if number % 2 else clusters:
             await each.run_round()
@@ -138,13 +138,13 @@ async def compare(large: Shape, rounds: int) -> None:
             print(f"{each.shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {each.memory_mib()} MiB")
         print(f"In the larger cluster, a put costs each member {costs[0] / costs[1]:.2f} times as much.", flush=True)
         restarts = [f"{await clusters[0].restart_seconds():.1f} s" for _ in range(4)]
-        print("Its member is healthy after SIGKILL and a start in", ", ".join(restarts))
+        print("After SIGKILL, a restarted member of the larger cluster is healthy in", ", ".join(restarts))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("more", choices=SIZES, help="what the larger cluster has more of")
-    parser.add_argument("--size", type=positive_int, help=f"their number; by default {SIZES}")
+    parser.add_argument("--size", type=positive_int, help=f"number of keys, watchers or members; by default {SIZES}")
     parser.add_argument("--rounds", type=positive_int, default=30, help=f"rounds of {ROUND_SECONDS:.0f} seconds (30)")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, stop_on_signal)

@@ -407,7 +407,7 @@ class Database:
         return CompactDone(state.revision)
 
     def _with_previous_value(self, change: Change) -> Change:
-        """The change with its whole previous value, which watchers can't read after a compaction."""
+        """The change with its full previous value. After a compaction, watchers can't read it from the history."""
         if change.old is None or change.old.key:
             return change
         (row,) = mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1)

@@ -60,7 +60,7 @@ _SHORT_HEADERS: Final = [bytes([1, 0, 0, 0, 0, 0, 0, 0, number + 1]) for number 
 """The first 9 bytes of a header with one level, by the number of earlier changes."""
 _NO_LINK: Final = bytes(CHANGE_ID_BYTES)
 _SUMMARY: Final = 0x97
-"""The first byte of a summary, which is an array of seven items in MessagePack. No row has so many levels."""
+"""The first byte of a summary (a MessagePack array of 7 items). A row's first byte, its number of levels, is lower."""
 _pack_header: Final = struct.Struct(">BQQI").pack
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
 _decode_summary: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes, int, int, int]).decode
@@ -127,7 +127,7 @@ def _expand(summary: bytes) -> tuple[bytes, KeyValue]:
 
 
 def history_key(row: bytes) -> bytes:
-    """The key in the history (`h`) of the change in this row or summary."""
+    """The key of the history row (`h`) for the change that this row or summary describes."""
     return b"h" + (encode_change_id(*_decode_summary(row)[:2]) if row[0] == _SUMMARY else row[_CHANGE_ID:_LINKS])
 
 
@@ -172,7 +172,7 @@ def rows_of(table: TableView, keys: Sequence[bytes]) -> list[bytes | None]:
 def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue | None, KeyValue] | Failure:
     """Set the key at this revision. Returns the key before and after the change.
 
-    The first may have an empty key and an empty value, unless the command needs the previous value.
+    If the command doesn't need the previous value, the old pair may have an empty key and an empty value.
     """
     key, value, owner = command.key, command.value, command.lease
     keeps = command.ignore_value or command.ignore_lease

@@ -65,7 +65,7 @@ class WatchedRange:
         self.sending: Sequence[Change] = ()  # Changes that are sent in this round.
         self.pending: list[Change] = []  # Changes for the next round.
         self.pending_bytes = 0  # The approximate size of `pending`.
-        self.prev_kv = False  # True if a watcher wants previous values, or has wanted them.
+        self.prev_kv = False  # True if a current or former watcher of this range asked for previous values.
 
     def first_unsent(self, watcher: Watcher) -> int | None:
         """The revision of the first change that this watcher has not received yet, or None."""

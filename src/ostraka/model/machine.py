@@ -26,7 +26,7 @@ class Table(TableView, Protocol):
         """The same as `get`, but the row is not cached. For rows that are hardly ever read again."""
 
     def summary(self, key: bytes) -> bytes | None:
-        """The same as `get` for a copy from `append_with_copy`, or only its summary if that is faster to find."""
+        """Like `get` for a copy from `append_with_copy`, but may return only its summary, if that is faster."""
 
     def put(self, key: bytes, value: bytes) -> None: ...
     def append(self, key: bytes, value: bytes) -> None:

@@ -464,7 +464,7 @@ class Group(Driver):
     def _hold_snapshot(self, pieces: bytes | None = None) -> None:
         self.commit_table()
         self.table.commit_all()
-        stored = self._host.store.pin(self._descriptor.prefix(self.id))  # Outdated copies are sent with their index.
+        stored = self._host.store.pin(self._descriptor.prefix(self.id))  # Has outdated copies, and the key index.
         self._held_snapshots.hold(self.meta, stored, self._host.clock.now(), pieces)
         self._since_held = 0
         self._host.metrics.snapshots_taken += 1
@@ -502,7 +502,7 @@ class Group(Driver):
         self._host.store.drop(self._descriptor.prefix(self.id))
         self._descriptor = self._descriptor.next()
         self._pull, self._uncommitted = None, 0
-        self.table = self._new_table(self._descriptor.prefix(self.id))  # This loads the index, if there is one.
+        self.table = self._new_table(self._descriptor.prefix(self.id))  # This loads the key index, if there is one.
         self.machine = self._make_machine(self.table)
         applied = self.table.get(APPLIED)
         assert applied is not None, "checked when it was fetched"

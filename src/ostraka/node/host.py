@@ -682,6 +682,6 @@ class Host:
 
 
 def _commit_all(driver: Driver) -> None:
-    """Write all changes of a replica to the store, also its deferred copies. Raises StorageError."""
+    """Write all changes of a replica to the store, including its deferred copies. Raises StorageError."""
     driver.commit_table()
     driver.table.commit_all()

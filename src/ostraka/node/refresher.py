@@ -1,4 +1,4 @@
-"""The replacement of all outdated copies before a defragmentation, so that it removes their values from the disk.
+"""Refreshes all outdated copies before a defragmentation, which can then remove their old values from the disk.
 
 Evidence: tests/node/test_indexed_rows.py; see `storage.indexed`.
 """

@@ -24,7 +24,7 @@ class Backing(Protocol):
     def read(self, key: bytes) -> bytes | None: ...
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]: ...
     def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
-        """The first keys with start ≤ key < stop, at most so many. Much faster than `items`."""
+        """The first keys with start ≤ key < stop, up to the limit `most`. Much faster than `items`."""
 
     def write(self, batch: Batch, appended: Batch) -> None:
         """Write both batches atomically. If both have a key, the value in `batch` is stored.
@@ -43,17 +43,17 @@ class Backing(Protocol):
         """The reference to the row with this key; None if references are not allowed yet."""
 
     def view(self) -> View:
-        """The rows as they are now, regardless of later writes."""
+        """A snapshot of the current rows. Later writes don't change it."""
 
     @property
     def misses_before_index(self) -> int:
-        """Number of copies that a table must read from the store to change them, before it begins an index."""
+        """Number of cache misses after which a table creates an index. Only reads to change a copy count."""
 
     def new_index_settings(self) -> bytes | None:
         """The settings for a new index; None if an index is not allowed yet. See `storage.indexed`."""
 
     def has_spare_room(self) -> bool:
-        """True if the store has room for writes that are not necessary."""
+        """True if the store has enough free space for optional writes."""
 
 
 class Pinned:

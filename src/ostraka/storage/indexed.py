@@ -1,12 +1,13 @@
 """Indexed copies: in a large table, changing a key neither reads nor writes its present row.
 
-Each change of a key appends an original row to the history, and replaces the copy of that row (`table.Copies`). Among
-millions of copies, it takes long to find the old one, and to merge the new one into the store's files. So a large table
-keeps a summary of each small copy in memory (`storage.key_index`). The summary names the original row, and has all that
-the next change needs. A change then replaces only the summary, and the stored copy becomes outdated.
+Each change of a key appends an original row to the history, and replaces the key's present row, which is a copy of the
+original (`table.Copies`). With millions of copies, it is slow to find the old copy, and to merge the new one into the
+store's files. So a large table keeps a summary of each small copy in memory (`storage.key_index`). The summary
+identifies the original row, and contains everything that the next change needs. A change then replaces only the
+summary, and the stored copy becomes outdated.
 
 Reads of an indexed key return the original row. A scan needs a lookup for each outdated copy, so the next commit
-refreshes these copies. The store always has exactly the existing keys.
+refreshes these copies: it overwrites them with their current rows. The store always has exactly the existing keys.
 
 Evidence: tests/storage/test_indexed.py; docs/decisions/0020-large-tables-have-an-index.md.
 """
@@ -37,10 +38,10 @@ FILLED_ROWS = 500
 """Maximum number of stored copies that one commit adds to a new index. This takes about 3 ms."""
 
 FILLED_BYTES: Final = 1 << 20
-"""Maximum size in bytes of these copies."""
+"""Maximum total size in bytes of the copies that one commit adds to a new index."""
 
 MAX_REFRESHED_BYTES = 1 << 20
-"""Size in bytes of the outdated copies that one commit refreshes. Scans don't collect more of them."""
+"""Limit in bytes for the outdated copies that one commit refreshes. At this size, scans stop collecting them."""
 
 _decode_settings: Final = msgspec.msgpack.Decoder(tuple[bytes, int]).decode
 
@@ -58,7 +59,7 @@ class IndexedRows:
     """The committed rows of a table that has an index. Keys include the table's prefix, as in a `Backing`."""
 
     def __init__(self, backing: Backing, prefix: bytes, copies: bytes, summaries: Summaries, settings: bytes) -> None:
-        """Load the index, or begin one if the store lacks its settings. `copies`: their prefix within the table."""
+        """Load the index, or create one if the store lacks its settings. `copies`: the copies' prefix in the table."""
         self._backing: Final = backing
         self._prefix: Final = prefix
         self._copies: Final = prefix + copies
@@ -68,7 +69,7 @@ class IndexedRows:
         rows = backing.items(self._log, successor(self._log), False)
         log = ((int.from_bytes(key[len(self._log) :]), record) for key, record in rows)
         self._index: Final = KeyIndex(*_decode_settings(settings), log)
-        # For each view in use, the summaries of its moment that have changed since. A dict allows no weak references.
+        # For each open view, the old summaries of keys changed since its creation. A dict allows no weak references.
         self._kept: Final[WeakValueDictionary[int, OrderedDict[bytes, bytes | None]]] = WeakValueDictionary()
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
         self._refreshed_bytes = 0
@@ -87,7 +88,7 @@ class IndexedRows:
             return self._backing.read(key)
         self._require_consistent()
         original = self._prefix + self._original_key(summary)
-        return self._backing.read(original) or self._backing.view().original(original)  # The latter raises Corruption.
+        return self._backing.read(original) or self._backing.view().original(original)  # `original` raises Corruption.
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         """The rows between these keys, as they are now."""
@@ -95,7 +96,7 @@ class IndexedRows:
         return (self.view() if may_have_copies else self._backing).items(start, stop, reverse)
 
     def view(self) -> View:
-        """The rows as they are now, regardless of later commits."""
+        """A snapshot of the current rows. Later commits don't change it."""
         self._require_consistent()
         kept: OrderedDict[bytes, bytes | None] = OrderedDict()
         self._kept[id(kept)] = kept
@@ -123,7 +124,7 @@ class IndexedRows:
         self._is_ahead = False
 
     def _fill(self, rows: Batch) -> None:
-        """Add the next stored copies to the index, and note the progress in these rows."""
+        """Add the next stored copies to the index, and record the progress in `rows`."""
         self.is_filling = False
         if self._unindexed is None:
             return
@@ -142,7 +143,7 @@ class IndexedRows:
         rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
 
     def _take_refreshed(self) -> Batch:
-        """The refreshed copies to write. Those whose keys have changed or left the index since the scan are dropped."""
+        """The refreshed copies to write, except for keys that have changed or left the index since the scan."""
         refreshed, self.refreshed, self._refreshed_bytes = self.refreshed, {}, 0
         if refreshed and not self._backing.has_spare_room():
             return {}
@@ -174,7 +175,7 @@ class _IndexedView:
     def __init__(self, rows: IndexedRows, stored: View, kept: Batch) -> None:
         self._rows: Final = rows
         self._stored: Final = stored
-        self._kept: Final = kept  # The summaries of that moment, for the keys that have changed since.
+        self._kept: Final = kept  # The old summaries of the keys that have changed since the view was created.
 
     def original(self, key: bytes) -> bytes:
         return self._stored.original(key)

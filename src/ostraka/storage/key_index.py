@@ -4,9 +4,10 @@ An entry is the salted hash of a key, the length of its value, and this value. T
 that page. A page is one array of bytes, and doubles when one of its buckets is full. So the index needs no Python
 object for each key, a lookup reads only one place in memory, and changes don't fragment the heap.
 
-The log has two kinds of records: lists of changed entries, and pages. The pages are written in turn, at a
-rate that is proportional to the rate of changes. Once the log has all pages, each new one lets the oldest records go.
-So the cost of a change does not depend on the number of keys, and the log is only a little larger than the index.
+The log has two kinds of records: lists of changed entries, and pages. The pages are written round-robin, at a rate that
+is proportional to the rate of changes. Once the log contains all pages, the oldest records are deleted whenever a page
+is written. So the cost of a change does not depend on the number of keys, and the log is only a little larger than the
+index.
 
 Evidence: tests/storage/test_key_index.py.
 """
@@ -24,14 +25,14 @@ HASH_BYTES: Final = 12
 """Length of a key's hash in bytes. Among a billion keys, two have the same hash with a probability of 10^-11."""
 
 BUCKET_BYTES: Final = 1024
-"""Size of a bucket in bytes. It has its entries, then the byte `_END`, and then zeros."""
+"""Size of a bucket in bytes. A bucket contains its entries, then the byte `_END`, and then zeros."""
 
 PAGE_BYTES_PER_CHANGED_BYTE: Final = 4
-"""Bytes of pages that are written for each byte of changes. With more, a start has fewer changes to repeat."""
+"""Bytes of pages that are written for each byte of changes. A higher value means fewer changes to replay at startup."""
 
 MAX_CHANGES_PER_RECORD: Final = 2000
 
-_PAGE_OVERHEAD_BYTES: Final = 500  # Writing a row takes as long as writing this many more bytes.
+_PAGE_OVERHEAD_BYTES: Final = 500  # The fixed cost of writing a row, expressed in bytes.
 _LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
@@ -54,10 +55,10 @@ class KeyIndex:
         """
         self._new_hasher: Final = blake2s(salt, digest_size=HASH_BYTES).copy
         self._pages: Final = [_new_page([b""]) for _ in range(pages)]
-        self._changes: list[bytes] = []  # The entries that changed since `take_records`. No value: a removed key.
+        self._changes: list[bytes] = []  # Entries changed since `take_records`. A removed key has no value.
         self._bytes_due = 0  # Bytes of pages that are still to be written for earlier changes.
         self._next_page = 0
-        self._first_record = self._next_record = 0  # The log has the records from the first up to the next.
+        self._first_record = self._next_record = 0  # The log has the records with first ≤ number < next.
         self._page_records: Final[deque[int]] = deque()  # The numbers of the records that are pages.
         self._load(log)
 
@@ -102,7 +103,7 @@ class KeyIndex:
         return len(record)
 
     def _note_page(self, page: int, record: int) -> None:
-        """Note that this page is the newest in the log."""
+        """Record this page as the newest page in the log."""
         self._next_page = (page + 1) % len(self._pages)
         self._page_records.append(record)
         if len(self._page_records) > len(self._pages):
@@ -124,7 +125,7 @@ class KeyIndex:
                 loaded[page] = True
 
     def _repeat(self, entries: bytes, loaded: list[bool]) -> None:
-        """Repeat these changes, except those that a later page of the log contains."""
+        """Replay these changes, except those that a later page of the log contains."""
         has_all_pages = self._first_record > 0
         for entry in _split(entries):
             if loaded[self._page_of(entry)] or not has_all_pages:
@@ -189,7 +190,7 @@ def _doubled(page: bytearray) -> bytearray:
 
 
 def _split(entries: bytes) -> Iterator[bytes]:
-    """Each of these entries."""
+    """Split concatenated entries into single ones."""
     at = 0
     while at < len(entries):
         end = at + _VALUE + entries[at + HASH_BYTES]

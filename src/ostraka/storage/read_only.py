@@ -57,7 +57,7 @@ class ReadOnlyStore(RocksReader):
         return False
 
     def new_index_settings(self) -> bytes | None:
-        """Always None, because only a writable store begins an index."""
+        """Always None, because only a writable store creates an index."""
         return None
 
     def has_spare_room(self) -> bool:

@@ -96,7 +96,7 @@ class RocksReader:
             raise self._failure(error) from error
 
     def original(self, view: _View, key: bytes) -> bytes:
-        """The row of a view to which another row refers."""
+        """The original row with this key, read from the view."""
         try:
             return view.row(key)
         except Exception as error:
@@ -345,7 +345,7 @@ class _View:
 
 
 class _ReaderView:
-    """A `backing.View`: it has the original rows instead of references, and raises Ostraka's errors."""
+    """A `backing.View`: it resolves references to their original rows, and raises Ostraka's errors."""
 
     def __init__(self, reader: RocksReader, view: _View) -> None:
         self._reader: Final = reader

@@ -59,7 +59,7 @@ class Store(Protocol):
         With `find_copy`, the table may defer copies. Then the keys of the original rows must ascend, and each change of
         a copy must have an original row. The original row of a deletion must be kept as long as any earlier original
         row of the same copy is kept.
-        With `summaries`, the table begins an index when it becomes large. It then defers no more copies.
+        With `summaries`, the table creates an index when it becomes large. It then stops deferring copies.
         If a table is opened again without these arguments, it may show outdated copies, and must not be written.
         """
 
@@ -157,7 +157,7 @@ class Table:
         return value
 
     def summary(self, key: bytes) -> bytes | None:
-        """The summary of this copy if the index has it, or else the same as `get`. For a copy that is to be changed."""
+        """The summary of this copy if the index has it, or else the same as `get`. Call it before changing a copy."""
         full = self._prefix + key
         if self._index is not None:
             return (None if full in self._pending else self._index.summary(full)) or self.get(key)
@@ -344,7 +344,7 @@ class Table:
         return self._index is not None and self._index.is_filling
 
     def refresh_copies(self) -> Iterator[None]:
-        """Find all outdated copies, in steps. Commit after each step, so that the store forgets their old values.
+        """Find all outdated copies, in steps. Commit after each step, so that their old values are overwritten.
 
         Ends early if the disk is almost full.
         """
@@ -360,7 +360,7 @@ class Table:
             yield
 
     def _begin_index(self) -> None:
-        """Begin an index with this commit, or first write the deferred copies, because a table can't have both."""
+        """Create an index in this commit, or first write the deferred copies: a table can't have both at once."""
         settings = self._backing.new_index_settings()
         if settings is None:
             return

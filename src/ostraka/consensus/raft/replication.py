@@ -213,7 +213,7 @@ def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
         first_election.on_link_up(replica, event.peer, replica.quorum)
     if isinstance(replica.role, Leader):
         if (progress := replica.role.progress.get(event.peer)) is not None:
-            # Going back to a compacted entry would offer a snapshot, though the follower may have all entries.
+            # Don't probe at a compacted entry: the leader would offer a snapshot that the follower may not need.
             progress.probe(progress.next if progress.match < replica.log.base.index else 0)
     elif event.peer == replica.leader:  # Requests that were forwarded without a link are lost, too.
         replica.pending.lose_submitted()

@@ -225,7 +225,7 @@ class Member:
         )
 
     def _new_store(self) -> MemoryStore:
-        """An empty store. Members with even ids have an index, so tables with and without one are compared."""
+        """An empty store. Only members with even ids use a key index, so a run compares both kinds of table."""
         return MemoryStore(self._flush, misses_before_index=UNLIMITED if self.id % 2 else 0)
 
     def _flush(self, callback: Callable[[], None]) -> None:

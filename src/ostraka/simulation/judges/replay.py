@@ -84,7 +84,7 @@ class Replay:
     def entry(self, entry: Entry, outcome: Outcome) -> Outcome:
         """Check that the next decided entry has the same outcome as in the reference model.
 
-        Returns this outcome with all previous values.
+        Returns the outcome with the full previous value in each change.
         """
         reference = self._reference
         reference.now = entry.stamp
@@ -201,7 +201,7 @@ class Replay:
 
 
 def is_same_outcome(found: Outcome, complete: Outcome) -> bool:
-    """True if both are equal, except that `found` may have summaries: see `model.machine.Change`."""
+    """True if the outcomes are equal, except that `found` may lack previous values: see `model.machine.Change`."""
     return found == complete or (
         replace(found, changes=complete.changes) == complete and _are_same_changes(found.changes, complete.changes)
     )

@@ -13,6 +13,7 @@ from ostraka.node import group
 from ostraka.storage import indexed
 from ostraka.storage.indexed import INDEX_SETTINGS
 from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table import UNLIMITED
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
@@ -126,14 +127,15 @@ def test_a_restarted_member_loads_the_index():
     assert values(stored(node)) == OLD and served(node) == NEW
 
 
+@pytest.mark.parametrize("misses_before_index", [UNLIMITED, 0], ids=["never an own index", "an own index at once"])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_snapshot_with_outdated_rows_is_installed_with_its_index(restarts):
-    """The receiver would never begin an index by itself."""
+def test_a_snapshot_with_outdated_rows_is_installed_with_its_index(restarts, misses_before_index):
     cluster = with_short_logs()
     leader = cluster.outdate()
     number = leader.number % 3 + 1
     cluster.do(c.Compact(leader.default.query(c.Range(b"a")).revision))
-    node = cluster.start(number, cluster.kill(number).disk.files, MemoryStore(cluster.loop.call_soon))
+    store = MemoryStore(cluster.loop.call_soon, misses_before_index)
+    node = cluster.start(number, cluster.kill(number).disk.files, store)
     cluster.until(lambda: node.host.metrics.snapshots_installed)
     if restarts:
         node = cluster.restart(number)

@@ -475,7 +475,8 @@ class Group(Driver):
             self._pull.stop()
         prefix = self._descriptor.next().prefix(self.id)
         self._host.store.drop(prefix)
-        wanted = self._host, self.id, effect, self._new_table(prefix), self._fetched
+        table = self._new_table(prefix, summaries=None)  # It must not mix an own index with that of the snapshot.
+        wanted = self._host, self.id, effect, table, self._fetched
         self._pull = CertifiedPull(*wanted, self._make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pull.start()
 

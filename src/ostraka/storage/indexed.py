@@ -66,9 +66,7 @@ class IndexedRows:
         self._name: Final = len(self._copies)  # The offset of the part of a copy's key that the index uses.
         self._summarize, self._original_key = summaries
         self._log: Final = prefix + INDEX_LOG
-        rows = backing.items(self._log, successor(self._log), False)
-        log = ((int.from_bytes(key[len(self._log) :]), record) for key, record in rows)
-        self._index: Final = KeyIndex(*_decode_settings(settings), log)
+        self._index: Final = KeyIndex(*_decode_settings(settings), _records(backing, self._log))
         # For each open view, the old summaries of keys changed since its creation. A dict allows no weak references.
         self._kept: Final[WeakValueDictionary[int, OrderedDict[bytes, bytes | None]]] = WeakValueDictionary()
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
@@ -185,3 +183,9 @@ class _IndexedView:
         for key, row in stored.items(start, stop, reverse):
             summary = kept[key] if key in kept else rows.summary(key)
             yield key, row if summary is None else rows.current(key, row, summary, stored)
+
+
+def _records(backing: Backing, log: bytes) -> Iterator[tuple[int, bytes]]:
+    """The numbers and records of the log with this prefix."""
+    for key, record in backing.items(log, successor(log), False):  # mypyc would turn an expression into a list.
+        yield int.from_bytes(key[len(log) :]), record

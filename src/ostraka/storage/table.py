@@ -59,7 +59,7 @@ class Store(Protocol):
         With `find_copy`, the table may defer copies. Then the keys of the original rows must ascend, and each change of
         a copy must have an original row. The original row of a deletion must be kept as long as any earlier original
         row of the same copy is kept.
-        With `summaries`, the table creates an index when it becomes large. It then stops deferring copies.
+        With `summaries`, the table creates an index after many cache misses. It then stops deferring copies.
         If a table is opened again without these arguments, it may show outdated copies, and must not be written.
         """
 

@@ -19,16 +19,17 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
 from filling import VALUES
-from versus.cluster import Cluster, healthy, launch
+from versus.cluster import Cluster, healthy, launch, metrics_text
 from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, build
 from versus.main import FIRST_LOAD, bench_directory, find_ostraka, positive_int, stop_on_signal
 from versus.usage import cpu_us, describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Put
+from ostraka.storage.rocks_store import MISSES_BEFORE_INDEX
 
 SIZES = {"keys": 10_000_000, "watchers": 1000, "members": 7}
 ROUND_SECONDS = 3.0
-WARMUP_ROUNDS = 5
+WARMUP_PUTS = 3 * MISSES_BEFORE_INDEX
 MAX_IDLE_CPU_US = 50_000  # CPU time of an idle member in a second.
 PUTS_PER_TRANSACTION = 100
 FILLING_CALLERS = 8
@@ -71,6 +72,15 @@ class Loaded:
         sample = await asyncio.to_thread(self._driver.measure, "ostraka", FIRST_LOAD, 1, self._nodes)
         if sample.void:
             raise LoadFailed(sample.void)
+
+    async def warm_up(self) -> None:
+        """Put until a large table has created its index, and wait until it has filled it."""
+        for node in self._nodes:
+            metrics_text(node)  # The first request loads the HTTP/1.1 server, which would disturb a round.
+        first, _ = await self.usage()
+        while (await self.usage())[0] < first + WARMUP_PUTS:
+            await self.run_round()
+        await self.await_idle()
 
     async def await_idle(self) -> None:
         """Wait until the members have applied all puts, filled their indexes, and finished their compactions."""
@@ -126,9 +136,8 @@ async def compare(large: Shape, rounds: int) -> None:
     driver = Driver(build(bench_directory()), ROUND_SECONDS, warmup=0.1)
     async with AsyncExitStack() as stack:
         clusters = [await start(shape, driver, stack) for shape in (large, Shape())]
-        await alternate(clusters, WARMUP_ROUNDS)
         for each in clusters:
-            await each.await_idle()
+            await each.warm_up()
         before = [await each.usage() for each in clusters]
         await alternate(clusters, rounds)
         costs = []

@@ -127,6 +127,10 @@ def test_a_restarted_member_loads_the_index():
     assert values(stored(node)) == OLD and served(node) == NEW
 
 
+def index_log(node: Node) -> dict[bytes, bytes]:
+    return {key: row for key, row in stored(node).items() if key.startswith(indexed.INDEX_LOG)}
+
+
 @pytest.mark.parametrize("misses_before_index", [UNLIMITED, 0], ids=["never an own index", "an own index at once"])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_snapshot_with_outdated_rows_is_installed_with_its_index(restarts, misses_before_index):
@@ -137,6 +141,7 @@ def test_a_snapshot_with_outdated_rows_is_installed_with_its_index(restarts, mis
     store = MemoryStore(cluster.loop.call_soon, misses_before_index)
     node = cluster.start(number, cluster.kill(number).disk.files, store)
     cluster.until(lambda: node.host.metrics.snapshots_installed)
+    assert index_log(node) == index_log(leader)
     if restarts:
         node = cluster.restart(number)
     assert values(stored(node)) == OLD and served(node) == NEW

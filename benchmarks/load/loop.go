@@ -102,7 +102,7 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	for i := range callers {
 		callers[i] = &caller{
 			client: clients[i%connections],
-			dice:   rand.New(rand.NewPCG(uint64(i), 0)),
+			dice:   rand.New(rand.NewPCG(rand.Uint64(), 0)), // With a fixed seed, later runs would find their keys in a cache.
 			value:  randomValue(work.valueSize, uint64(i)),
 		}
 		running.Add(1)

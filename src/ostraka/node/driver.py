@@ -145,6 +145,11 @@ class Driver(ABC):
     def commit_table(self) -> None:
         """Write the changes of the table to the store, as one atomic batch."""
 
+    def commit_all(self) -> None:
+        """Like `commit_table`, but also write all deferred copies. Raises StorageError."""
+        self.commit_table()
+        self.table.commit_all()
+
     @abstractmethod
     def on_flushed(self, index: Index) -> None:
         """Note that the table is durable up to this mark of the log."""

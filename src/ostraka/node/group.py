@@ -462,8 +462,7 @@ class Group(Driver):
         self._hold_snapshot(pieces)
 
     def _hold_snapshot(self, pieces: bytes | None = None) -> None:
-        self.commit_table()
-        self.table.commit_all()
+        self.commit_all()
         stored = self._host.store.pin(self._descriptor.prefix(self.id))  # Has outdated copies, and the key index.
         self._held_snapshots.hold(self.meta, stored, self._host.clock.now(), pieces)
         self._since_held = 0
@@ -475,7 +474,7 @@ class Group(Driver):
             self._pull.stop()
         prefix = self._descriptor.next().prefix(self.id)
         self._host.store.drop(prefix)
-        table = self._new_table(prefix, summaries=None)  # It must not mix an own index with that of the snapshot.
+        table = self._new_table(prefix, summaries=None)  # The snapshot may contain an index, so create none.
         wanted = self._host, self.id, effect, table, self._fetched
         self._pull = CertifiedPull(*wanted, self._make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pull.start()

@@ -530,7 +530,7 @@ class Host:
     def compact(self, done: Compacted) -> None:
         """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""
         for driver in self._drivers.values():
-            self.attempt(partial(_commit_all, driver))
+            self.attempt(driver.commit_all)
         self.store.compact(done)
 
     def _maintain(self) -> None:
@@ -679,9 +679,3 @@ class Host:
         if not self._stopped:
             for driver in self._drivers.values():
                 driver.add_event(make())
-
-
-def _commit_all(driver: Driver) -> None:
-    """Write all changes of a replica to the store, including its deferred copies. Raises StorageError."""
-    driver.commit_table()
-    driver.table.commit_all()

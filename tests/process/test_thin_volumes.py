@@ -7,6 +7,7 @@ make one, so other users skip the test.
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import struct
@@ -65,7 +66,12 @@ class Volume:
     def fill(self) -> None:
         """Fill the storage behind the volume with another file. The volume's file system does not notice it."""
         with self._ballast.open("wb") as file:
-            os.posix_fallocate(file.fileno(), 0, free_bytes(self._ballast.parent))
+            while free := free_bytes(self._ballast.parent):
+                try:
+                    os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, free)
+                except OSError as error:
+                    if error.errno != errno.ENOSPC:  # ENOSPC: the volume has taken some of this space meanwhile.
+                        raise
 
     def extend(self) -> None:
         self._ballast.unlink()

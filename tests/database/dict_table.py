@@ -17,7 +17,7 @@ class DictTable:
 
     append = put
 
-    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self.put(copy, value)
         self.append(key, value)
 

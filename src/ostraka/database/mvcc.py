@@ -62,6 +62,7 @@ _NO_LINK: Final = bytes(CHANGE_ID_BYTES)
 _SUMMARY: Final = 0x97
 """The first byte of a summary (a MessagePack array of 7 items). A row's first byte, its number of levels, is lower."""
 _pack_header: Final = struct.Struct(">BQQI").pack
+_pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # With the link of level 0.
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
 _decode_summary: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes, int, int, int]).decode
 _KeyValue: Final = KeyValue  # Compiled code reads a constant of its own module much faster than an imported name.
@@ -182,6 +183,8 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
     old: KeyValue | None
     if row is not None and row[0] == _SUMMARY:
+        if not keeps and (done := _overwrite(table, command, present, row, revision, sub)) is not None:
+            return done
         row, old = _expand(row)
     else:
         old = None if row is None else decode_pair(row)
@@ -206,6 +209,20 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     row = next_header(row, change_id) + _encode(new)
     table.append_with_copy(b"h" + change_id, present, row)
     return old, new
+
+
+def _overwrite(
+    table: Table, command: Put, present: bytes, summary: bytes, revision: int, sub: int
+) -> tuple[KeyValue, KeyValue] | None:
+    """A fast path of `put` for an indexed key. Returns None if the lease or a link above level 0 would change."""
+    last_revision, last_sub, number, links, created, version, owner = _decode_summary(summary)
+    if owner != command.lease or number % _LINK_FACTOR == 0 or (owner and not lease.exists(table, owner)):
+        return None
+    new = _KeyValue(command.key, created, revision, version + 1, command.value, owner)
+    header = _pack_linked_header(1 + len(links) // CHANGE_ID_BYTES, number + 1, revision, sub, last_revision, last_sub)
+    summary = _encode((revision, sub, number + 1, links, created, version + 1, owner))
+    table.append_with_copy(b"h" + header[_CHANGE_ID:_LINKS], present, header + links + _encode(new), summary)
+    return _KeyValue(b"", created, last_revision, version, b"", owner), new
 
 
 def append_change(table: Table, pair: KeyValue, sub: int) -> None:

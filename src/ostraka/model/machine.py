@@ -32,8 +32,11 @@ class Table(TableView, Protocol):
     def append(self, key: bytes, value: bytes) -> None:
         """Put a row whose key never existed and was never read. Faster than `put`, above all with ascending keys."""
 
-    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
-        """Append a row, and put the same value under the key `copy`. Faster than two calls if `copy` changes often."""
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
+        """Append a row, and put the same value under the key `copy`. Faster than two calls if `copy` changes often.
+
+        Pass the value's `summary` only if the last call of the method `summary` has returned a summary of this copy.
+        """
 
     def delete(self, key: bytes) -> None: ...
 

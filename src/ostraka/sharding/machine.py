@@ -188,7 +188,7 @@ class TableSection:
     def append(self, key: bytes, value: bytes) -> None:
         self._table.append(self._prefix + key, value)
 
-    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self._table.append_with_copy(self._prefix + key, self._prefix + copy, value)
 
     def delete(self, key: bytes) -> None:

@@ -34,7 +34,7 @@ class Overlay:
     def append(self, key: bytes, value: bytes) -> None:
         self.put(key, value)
 
-    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self._written[key] = self._written[copy] = value
 
     def delete(self, key: bytes) -> None:

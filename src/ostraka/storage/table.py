@@ -160,7 +160,7 @@ class Table:
         """The summary of this copy if the index has it, or else the same as `get`. Call it before changing a copy."""
         full = self._prefix + key
         if self._index is not None:
-            return (None if full in self._pending else self._index.summary(full)) or self.get(key)
+            return (None if full in self._pending else self._index.begin_change(full)) or self.get(key)
         if (value := self._deferred.rows.get(full)) is not None:
             return value
         is_cached = full in self._hot or full in self._warm
@@ -193,19 +193,27 @@ class Table:
             self._large.append(key)
         self._appended[key] = value
 
-    def append_with_copy(self, key: bytes, copy: bytes, value: bytes) -> None:
-        """Append an original row, and put its copy. The copy is deferred if it replaces a small, cached row."""
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
+        """Append an original row, and put its copy. The copy is deferred if it replaces a small, cached row.
+
+        Pass the value's `summary` only if the last call of the method `summary` has returned a summary of this copy.
+        """
         self.append(key, value)
-        if len(value) >= self._large_bytes or not self._defer(self._prefix + copy, value, key):
+        full = self._prefix + copy
+        if len(value) >= self._large_bytes:
             self.put(copy, value)
+        elif self._index is not None:
+            self._write_later(full, value)
+            if summary is not None:
+                self._index.end_change(full, value, summary)
+        elif not self._defer(full, value, key):
+            self._write_later(full, value)
 
     def _defer(self, key: bytes, value: bytes, original: bytes) -> bool:
         """Defer this copy if possible. Returns False if it must be written with the next commit."""
         deferred = self._deferred
         if deferred.replace(key, value):
             return True
-        if self._index is not None:
-            return False
         before = self._hot.get(key)
         if before is None or key in self._pending:  # The store may lack this key, but `count` reads only the store.
             return False

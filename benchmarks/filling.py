@@ -58,19 +58,19 @@ def _add_files(path: Path, keys: int) -> None:
     store = RocksStore(path, lambda callback: callback())
     store.use_newest_format()
     store.close()
-    tuning = tuned(MEMTABLE_BYTES, MEMTABLE_BYTES, 512)
-    families = Families(path, *tuning)
+    common, history, index_log = tuned(MEMTABLE_BYTES, MEMTABLE_BYTES, 512)
+    families = Families(path, common, history, index_log)
     options = rocksdict.IngestExternalFileOptions()
     options.set_move_files(True)
-    for is_apart, rows in groupby(_rows(keys), lambda row: families.is_apart(row[0])):
+    for is_history, rows in groupby(_rows(keys), lambda row: families.family_of(row[0]) is families.history):
         while part := list(islice(rows, ROWS_PER_FILE)):
             file = str(path.with_name("new.sst"))
-            writer = rocksdict.SstFileWriter(tuning[is_apart])
+            writer = rocksdict.SstFileWriter(history if is_history else common)
             writer.open(file)
             for row_key, row in part:
                 writer[row_key] = row
             writer.finish()
-            families.all()[is_apart].ingest_external_file([file], options)
+            (families.history if is_history else families.common).ingest_external_file([file], options)
     families.close()
 
 

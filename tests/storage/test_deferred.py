@@ -47,6 +47,12 @@ class History:
         LOOPS[self.store] = self.loop
         self.table = self.store.table(P, CACHE_BYTES, COPIES, find_copy)
 
+    def use_format(self, number: int) -> None:
+        """Give a new store a format before 7."""
+        if number >= rocks_store.HISTORY_FORMAT:
+            self.store._families.begin_history()
+        self.store._write_format(number)
+
     def reopen(self) -> None:
         """Keep the last commit, and lose all that is only in the table's memory."""
         flush(self.store)
@@ -319,12 +325,9 @@ def test_a_read_only_store_finds_deferred_copies(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [2, 4])
-def test_formats_before_5_defer_no_copies(tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_formats_before_5_defer_no_copies(tmp_path: Path, number: int) -> None:
     history = History(tmp_path)
-    if number == 4:
-        with monkeypatch.context() as older:
-            older.setattr(rocks_store, "NEWEST_FORMAT", 4)
-            history.store.use_newest_format()
+    history.use_format(number)
     history.reopen()
     with closing(history.store):
         for value in (b"1", b"2", b"3"):

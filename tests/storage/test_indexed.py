@@ -186,13 +186,10 @@ def test_a_table_without_summaries_begins_no_index(history: IndexedHistory) -> N
 
 
 @pytest.mark.parametrize("number", [2, 4, 5])
-def test_formats_before_6_begin_no_index(tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_formats_before_6_begin_no_index(tmp_path: Path, number: int) -> None:
     """Format 5 still defers copies, however many misses the table has had."""
     history = IndexedHistory(tmp_path, CACHE_BYTES)
-    if number > 2:
-        with monkeypatch.context() as older:
-            older.setattr(rocks_store, "NEWEST_FORMAT", number)
-            history.store.use_newest_format()
+    history.use_format(number)
     history.reopen()
     with closing(history.store):
         history.create(OTHER_KEYS)
@@ -202,7 +199,7 @@ def test_formats_before_6_begin_no_index(tmp_path: Path, number: int, monkeypatc
         assert history.outdated() == (KEYS if number == 5 else [])
         history.store.use_newest_format()
         history.table.commit_all()
-        assert history.store.read(b"\0format") == b"6" and history.has_index()
+        assert history.store.read(b"\0format") == b"7" and history.has_index()
         history.check()
 
 

@@ -233,10 +233,10 @@ def test_a_table_of_a_newer_rocksdb_is_refused_untouched(tmp_path: Path) -> None
 
 def test_a_newer_format_is_refused_untouched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as newer:
-        newer.setattr(module, "FORMAT", 7)
+        newer.setattr(module, "FORMAT", 8)
         RocksStore(tmp_path, lambda callback: None).close()
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
-    with pytest.raises(NewerFormat, match="format 7, and this version of Ostraka knows 6"):
+    with pytest.raises(NewerFormat, match="format 8, and this version of Ostraka knows 7"):
         RocksStore(tmp_path, lambda callback: None)
     assert before == {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
 

@@ -1,22 +1,24 @@
-"""A RocksDB database that keeps the history of keys apart from all other rows.
+"""A RocksDB database that keeps the history of keys and the logs of indexes apart from all other rows.
 
-The history has its own column family, which is a separate set of files. All other rows are in the common family. The
-rows of the history are written in the order of their keys, and are never overwritten. So RocksDB hardly ever rewrites
-their files. If these files also had other rows, each compaction would rewrite them. (The keys of hints in buckets look
-like those of the history, so these few rows are in this family, too.)
+The history has its own column family, which is a separate set of files. The rows of the history are written in the
+order of their keys, and are never overwritten. So RocksDB hardly ever rewrites their files. If these files also had
+other rows, each compaction would rewrite them. (The keys of hints in buckets look like those of the history, so these
+few rows are in this family, too.) The log of a table's index (`storage.indexed`) has a family for a similar reason: its
+many short-lived rows would cause compactions that rewrite other rows. All other rows are in the common family.
 
-After a crash, both families must show the same commit, so they are always flushed together. rocksdict can't flush two
+After a crash, all families must show the same commit, so they are always flushed together. rocksdict can't flush two
 families with one call. But with the option `atomic_flush`, RocksDB flushes all families before it compacts one of them.
-So `flush` compacts a third family, which is always empty.
+So `flush` compacts a further family, which is always empty.
 
-A new database has only the common family, because earlier versions of Ostraka know no other. `begin_history` creates
-the history's own family, for all later rows of the history. Older rows of the history stay in the common family until
-they are deleted. In each table, their keys are lower than those of the later rows, so each key belongs to one family.
+A new database has only the common family, because earlier versions of Ostraka know no other. `begin_history` and
+`begin_index_log` create a family for all later rows of their kind. Older rows stay in the common family until they are
+deleted. In each table, their keys are lower than those of the later rows, so each key belongs to one family.
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections import defaultdict
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final
@@ -24,14 +26,17 @@ from typing import Any, Final
 import rocksdict
 
 from ostraka.errors import StorageError
+from ostraka.storage.backing import successor
+from ostraka.storage.indexed import INDEX_LOG
 
 PREFIX_BYTES: Final = 13
 """Length of the prefix of a group's keys: see `node.state_location`."""
 
 _GROUP: Final = ord("g")  # The first byte of this prefix.
-_HISTORY: Final = ord("h")  # The first byte after the prefix: see `database.mvcc`.
+_HISTORY: Final = b"h"  # The first byte after the prefix: see `database.mvcc`.
 _COMMON: Final = "default"
 _HISTORY_FAMILY: Final = "history"
+_INDEX_LOG_FAMILY: Final = "index log"
 _EMPTY_FAMILY: Final = "empty"
 
 
@@ -40,27 +45,29 @@ class Families:
 
     _is_open = False  # True while `__del__` must close the database.
 
-    def __init__(self, path: Path, common: Any, history: Any, access: Any = None) -> None:
+    def __init__(self, path: Path, common: Any, history: Any, index_log: Any, access: Any = None) -> None:
         """Open the database with these options for each family. Raises RocksDB's errors, or StorageError.
 
         `access`: RocksDB's mode for reading a database while another process may be writing to it.
         """
         names = rocksdict.Rdict.list_cf(str(path)) if (path / "CURRENT").exists() else [_COMMON]
-        options = {name: common if name == _COMMON else history for name in names}
+        self._options: Final = defaultdict(lambda: history, {_COMMON: common, _INDEX_LOG_FAMILY: index_log})
+        options = {name: self._options[name] for name in names}
         mode = access or rocksdict.AccessType.read_write()
         self.common: Final[Any] = rocksdict.Rdict(str(path), common, column_families=options, access_type=mode)
         self.history: Any = None  # None until `begin_history`.
-        self._options: Final = history
-        self._handle: Any = None  # The history's own family, for a batch of writes.
+        self.index_log: Any = None  # None until `begin_index_log`.
+        self._history: _OwnFamily | None = None
+        self._index_log: _OwnFamily | None = None
         self._empty: Any = None
         self._flushes_common: Final = Lock()
-        # By the prefix of a table: the last key of its history that is in the common family.
-        self._last_common: Final[dict[bytes, bytes]] = {}
         self._is_open = True
         if access is not None and rocksdict.Rdict.list_cf(str(path)) != names:
             raise StorageError(f"the table in {path} changed its format while it was being opened: open it again")
         if _HISTORY_FAMILY in names:
             self._use_history()
+        if _INDEX_LOG_FAMILY in names:
+            self._use_index_log()
 
     def __del__(self) -> None:
         """Close the database if the process ends without `close`.
@@ -87,10 +94,16 @@ class Families:
             self._flushes_common.release()
         return True
 
+    def begin_index_log(self) -> None:
+        """Store all later rows of the indexes' logs in their own family. Raises RocksDB's errors."""
+        assert self.history is not None, "before `begin_history`, a flush writes only the common family"
+        self._create(_INDEX_LOG_FAMILY)
+        self._use_index_log()
+
     def _create(self, name: str) -> None:
         """Create a family, unless an earlier attempt has created it. Raises RocksDB's errors."""
         try:
-            self.common.create_column_family(name, self._options)
+            self.common.create_column_family(name, self._options[name])
         except Exception as error:
             with contextlib.suppress(Exception):
                 self.common.get_column_family(name)
@@ -99,30 +112,41 @@ class Families:
 
     def handle_of(self, key: bytes) -> Any:
         """The family to which this key belongs, for a batch of writes. None stands for the common family."""
-        return self._handle if self.is_apart(key) else None
+        own = self._own_family(key)
+        return None if own is None else own.handle
 
     def family_of(self, key: bytes) -> Any:
         """The family to which this key belongs."""
-        return self.history if self.is_apart(key) else self.common
+        own = self._own_family(key)
+        return self.common if own is None else own.family
 
-    def is_apart(self, key: bytes) -> bool:
-        """True if this key belongs to the history's own family."""
-        if len(key) <= PREFIX_BYTES or key[PREFIX_BYTES] != _HISTORY or key[0] != _GROUP or self.history is None:
-            return False
-        return not self._last_common or key > self._last_common.get(key[:PREFIX_BYTES], b"")
+    def _own_family(self, key: bytes) -> _OwnFamily | None:
+        """The family to which this key belongs; None for the common family."""
+        if len(key) <= PREFIX_BYTES or key[0] != _GROUP:
+            return None
+        if key[PREFIX_BYTES] == _HISTORY[0]:
+            own = self._history
+        elif key[PREFIX_BYTES] == INDEX_LOG[0] and key.startswith(INDEX_LOG, PREFIX_BYTES):
+            own = self._index_log
+        else:
+            return None
+        return own if own is not None and own.owns(key) else None
 
     def may_be_apart(self, start: bytes, stop: bytes) -> bool:
-        """True if keys between these two may belong to the history's own family."""
-        if self.history is None:
+        """True if keys between these two may belong to other families than the common one."""
+        if self._history is None:
             return False
         prefix = start[:PREFIX_BYTES]
         if len(prefix) < PREFIX_BYTES or not stop.startswith(prefix):
             return True
-        return start[PREFIX_BYTES:] < b"i" and stop[PREFIX_BYTES:] > b"h"
+        start, stop = start[PREFIX_BYTES:], stop[PREFIX_BYTES:]
+        return self._history.overlaps(start, stop) or (
+            self._index_log is not None and self._index_log.overlaps(start, stop)
+        )
 
     def all(self) -> list[Any]:
-        """The families that can have rows."""
-        return [self.common] if self.history is None else [self.common, self.history]
+        """The families that can have rows. The common one is the first, and that of the history is the last."""
+        return [family for family in (self.common, self.index_log, self.history) if family is not None]
 
     def files(self, family: Any) -> list[dict[str, Any]]:
         """RocksDB's descriptions of this family's files."""
@@ -147,27 +171,52 @@ class Families:
         """Interrupt all compactions, and close the database. Errors are ignored: call `flush` first to see them."""
         self._is_open = False
         self.common.cancel_all_background(True)  # Otherwise each `close` below would flush only its own family.
-        self._handle = None
-        for family in (self._empty, self.history, self.common):
+        for own in (self._history, self._index_log):
+            if own is not None:
+                own.handle = None  # It would keep the database open.
+        for family in (self._empty, self.index_log, self.history, self.common):
             if family is not None:
                 with contextlib.suppress(Exception):
                     family.close()
 
     def _use_history(self) -> None:
-        """Open the history's own family, and find the last row of each table's history in the common family."""
         self._empty = self.common.get_column_family(_EMPTY_FAMILY)
-        self._handle = self.common.get_column_family_handle(_HISTORY_FAMILY)
-        rows = self.common.iter()
+        self._history = _OwnFamily(self.common, _HISTORY_FAMILY, _HISTORY)
+        self.history = self._history.family
+
+    def _use_index_log(self) -> None:
+        self._index_log = _OwnFamily(self.common, _INDEX_LOG_FAMILY, INDEX_LOG)
+        self.index_log = self._index_log.family
+
+
+class _OwnFamily:
+    """The family for one kind of rows: those whose keys begin with `start` after the prefix of their table."""
+
+    def __init__(self, common: Any, name: str, start: bytes) -> None:
+        """Open the family, and find each table's last row of this kind in the common family."""
+        self._start: Final = start
+        self._stop: Final = successor(start)
+        self._last_common: Final[dict[bytes, bytes]] = {}  # By the prefix of a table.
+        rows = common.iter()
         rows.seek(bytes([_GROUP]))
         while rows.valid() and rows.key()[0] == _GROUP:
             prefix = rows.key()[:PREFIX_BYTES]
-            end = prefix + bytes([_HISTORY + 1])
+            end = prefix + self._stop
             rows.seek_for_prev(end)
             if rows.valid() and rows.key() == end:
                 rows.prev()
-            if rows.valid() and rows.key().startswith(prefix + bytes([_HISTORY])):
+            if rows.valid() and rows.key().startswith(prefix + start):
                 self._last_common[prefix] = rows.key()
             rows.status()  # Raises an error if this row is in a damaged block.
             rows.seek((int.from_bytes(prefix, "big") + 1).to_bytes(PREFIX_BYTES, "big"))
         rows.status()
-        self.history = self.common.get_column_family(_HISTORY_FAMILY)
+        self.family: Final[Any] = common.get_column_family(name)
+        self.handle: Any = common.get_column_family_handle(name)  # The same family, for a batch of writes.
+
+    def owns(self, key: bytes) -> bool:
+        """True if this key, which is of the family's kind, is not among the older rows in the common family."""
+        return not self._last_common or key > self._last_common.get(key[:PREFIX_BYTES], b"")
+
+    def overlaps(self, start: bytes, stop: bytes) -> bool:
+        """True if rows of this kind may be between these keys of a table, which are without its prefix."""
+        return start < self._stop and stop > self._start

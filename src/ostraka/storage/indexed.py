@@ -15,7 +15,7 @@ Evidence: tests/storage/test_indexed.py; docs/decisions/0020-large-tables-have-a
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -23,7 +23,7 @@ import msgspec
 
 from ostraka.errors import StorageError
 from ostraka.storage.backing import Backing, Batch, Pair, View, successor
-from ostraka.storage.key_index import Found, KeyIndex
+from ostraka.storage.key_index import KeyIndex
 
 INDEX_SETTINGS: Final = b"\0index"
 """Key of the row with the index's salt and number of pages. A table without this row has no index."""
@@ -69,8 +69,6 @@ class IndexedRows:
         self._index: Final = KeyIndex(*_decode_settings(settings), _records(backing, self._log))
         # For each open view, the old summaries of keys changed since its creation. A dict allows no weak references.
         self._kept: Final[WeakValueDictionary[int, OrderedDict[bytes, bytes | None]]] = WeakValueDictionary()
-        self._found: Found | None = None  # The result of the last call of `begin_change`.
-        self._overwrites: list[tuple[bytes, bytes, Found, bytes]] = []  # Key, row, old entry and summary of each.
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
         self._refreshed_bytes = 0
         self._unindexed = backing.read(prefix + FIRST_UNINDEXED) if backing.read(prefix + INDEX_SETTINGS) else copies
@@ -80,17 +78,6 @@ class IndexedRows:
     def summary(self, key: bytes) -> bytes | None:
         """The summary of this copy, or None if the index lacks it."""
         return self._index.get(key[self._name :]) if key.startswith(self._copies) else None
-
-    def begin_change(self, key: bytes) -> bytes | None:
-        """The same as `summary`, but remembers the place of the summary for `end_change`."""
-        self._found = found = self._index.find(key[self._name :]) if key.startswith(self._copies) else None
-        return None if found is None else found.value
-
-    def end_change(self, key: bytes, row: bytes, summary: bytes) -> None:
-        """Note the new row and summary for the last call of `begin_change`, so that `write` needs no lookup."""
-        if self._found is not None:
-            self._overwrites.append((key, row, self._found, summary))
-            self._found = None
 
     def read(self, key: bytes) -> bytes | None:
         """The row with this key, or None."""
@@ -117,10 +104,9 @@ class IndexedRows:
         """Write both batches atomically, together with the changes of the index. `large`: keys not to be indexed."""
         self._require_consistent()
         self._is_ahead = True
-        views = list(self._kept.values())
-        self._overwrite(batch, views)
         rows = self._take_refreshed()
         self._fill(rows)
+        views = list(self._kept.values())
         for key, row in batch.items():
             if key.startswith(self._copies):
                 summary = None if row is None or key in large else self._summarize(row)
@@ -134,16 +120,6 @@ class IndexedRows:
             rows[self._log + number.to_bytes(8)] = record
         self._backing.write(rows, appended)
         self._is_ahead = False
-
-    def _overwrite(self, batch: Batch, views: Sequence[Batch]) -> None:
-        """Move the changes from `end_change` from the batch to the index, unless their keys have changed again."""
-        for key, row, found, summary in self._overwrites:
-            if batch.get(key) is row:
-                del batch[key]
-                self._index.overwrite(found, summary)
-                for kept in views:
-                    kept.setdefault(key, found.value)
-        self._found, self._overwrites = None, []
 
     def _fill(self, rows: Batch) -> None:
         """Add the next stored copies to the index, and record the progress in `rows`."""

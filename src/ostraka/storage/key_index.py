@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from hashlib import blake2s
-from struct import Struct
 from typing import Final
 
 import msgspec
@@ -37,10 +36,6 @@ _PAGE_OVERHEAD_BYTES: Final = 500  # The fixed cost of writing a row, expressed 
 _LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
-# Functions that read and write bytes in a page, by length. A slice of a bytearray takes twice as long.
-_READERS: Final = [Struct(f"{length}s").unpack_from for length in range(256)]
-_WRITERS: Final = [Struct(f"{length}s").pack_into for length in range(_VALUE + 256)]
-
 _END: Final = b"\1"
 
 _Page = tuple[int, list[memoryview]]
@@ -48,17 +43,6 @@ _Page = tuple[int, list[memoryview]]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
-
-
-class Found:
-    """The result of a lookup: a value, and the place of its entry."""
-
-    def __init__(self, value: bytes, name: bytes, page: bytearray, at: int, moves: int) -> None:
-        self.value: Final = value
-        self.name: Final = name  # The hash of the key.
-        self.page: Final = page
-        self.at: Final = at
-        self.moves: Final = moves  # The place is valid as long as this equals `KeyIndex._moves`.
 
 
 class KeyIndex:
@@ -72,7 +56,6 @@ class KeyIndex:
         self._new_hasher: Final = blake2s(salt, digest_size=HASH_BYTES).copy
         self._pages: Final = [_new_page([b""]) for _ in range(pages)]
         self._changes: list[bytes] = []  # Entries changed since `take_records`. A removed key has no value.
-        self._moves = 0  # Number of changes that may have moved entries.
         self._bytes_due = 0  # Bytes of pages that are still to be written for earlier changes.
         self._next_page = 0
         self._first_record = self._next_record = 0  # The log has the records with first ≤ number < next.
@@ -81,25 +64,11 @@ class KeyIndex:
 
     def get(self, key: bytes) -> bytes | None:
         """The value of this key, or None."""
-        found = self.find(key)
-        return None if found is None else found.value
-
-    def find(self, key: bytes) -> Found | None:
-        """The value of this key and its place, or None."""
         name = self._hash(key)
         page = self._pages[self._page_of(name)]
         start = _bucket_start(len(page), name)
         at = page.find(name, start, start + BUCKET_BYTES)
-        return None if at < 0 else Found(_value_at(page, at), name, page, at, self._moves)
-
-    def overwrite(self, found: Found, value: bytes) -> None:
-        """Set the value of a key that has not changed since `find`. Much faster than `replace`."""
-        entry = found.name + _LENGTHS[len(value)] + value
-        if found.moves == self._moves and len(value) == len(found.value):
-            _WRITERS[len(entry)](found.page, found.at, entry)
-        else:
-            self._store(found.name, entry)
-        self._changes.append(entry)
+        return None if at < 0 else bytes(page[at + _VALUE : at + _VALUE + page[at + HASH_BYTES]])
 
     def replace(self, key: bytes, value: bytes | None) -> bytes | None:
         """Set the value of this key, or remove the key if the value is None. Returns the previous value."""
@@ -173,11 +142,10 @@ class KeyIndex:
             at = end = page.rfind(_END, start, stop)
             before = None
         else:
-            before = _value_at(page, at)
-            end = at + _VALUE + len(before)
+            end = at + _VALUE + page[at + HASH_BYTES]
+            before = bytes(page[at + _VALUE : end])
         new = entry if len(entry) > _VALUE else b""
         if len(new) != end - at:  # The later entries of the bucket must move.
-            self._moves += 1
             new += bytes(page[end:stop]).rstrip(b"\0")
             if len(new) > stop - at:
                 self._pages[number] = _doubled(page)
@@ -199,12 +167,6 @@ class KeyIndex:
 def _bucket_start(page_bytes: int, name: bytes) -> int:
     """The offset of the bucket for this hash or entry, in a page of this size."""
     return (name[2] << 16 | name[3] << 8 | name[4]) * BUCKET_BYTES % page_bytes
-
-
-def _value_at(page: bytearray, at: int) -> bytes:
-    """The value of the entry at this offset."""
-    value: bytes = _READERS[page[at + HASH_BYTES]](page, at + _VALUE)[0]
-    return value
 
 
 def _new_page(buckets: list[bytes]) -> bytearray:

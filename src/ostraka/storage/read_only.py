@@ -35,7 +35,7 @@ class ReadOnlyStore(RocksReader):
         for attempt in range(1, OPENING_ATTEMPTS + 1):
             options = rocksdict.Options(raw_mode=True)
             try:
-                families = Families(path, options, options, rocksdict.AccessType.read_only(False))
+                families = Families(path, options, options, options, rocksdict.AccessType.read_only(False))
                 break
             except Exception as error:
                 if attempt == OPENING_ATTEMPTS:

@@ -296,8 +296,8 @@ def require_known_format(path: Path, key: bytes, known: tuple[int, int], max_ope
         )
 
 
-def tuned(cache_size: int, memtable: int, max_open_files: int) -> tuple[Any, Any]:
-    """RocksDB's options for the common family, and those for the history's own family.
+def tuned(cache_size: int, memtable: int, max_open_files: int) -> tuple[Any, Any, Any]:
+    """RocksDB's options for the common family, for that of the history, and for that of the indexes' logs.
 
     With these options, RocksDB uses little memory and few threads, and writes almost no log files. Sizes are in bytes.
     """
@@ -315,7 +315,10 @@ def tuned(cache_size: int, memtable: int, max_open_files: int) -> tuple[Any, Any
     # The files of the history have no filters, because its rows are only looked up if they exist.
     history = _options(_block_options(cache), memtable, max_open_files)
     history.set_compression_per_level([lz4, lz4])  # RocksDB moves these files without changing them.
-    return common, history
+    index_log = _options(_block_options(cache), memtable, max_open_files)
+    index_log.set_compression_per_level([none, none])  # Hashes can't be compressed.
+    index_log.set_max_bytes_for_level_base(memtable)  # Each compaction of flushed files rewrites this level.
+    return common, history, index_log
 
 
 def _block_options(cache: Any) -> Any:

@@ -29,8 +29,10 @@ HISTORY_FORMAT: Final = 4
 """The first format with a column family for the history."""
 DEFERRAL_FORMAT: Final = 5
 """The first format with deferred copies."""
-NEWEST_FORMAT = 6
-"""The format after `RocksStore.use_newest_format`. It adds indexes."""
+INDEX_FORMAT: Final = 6
+"""The first format with indexes."""
+NEWEST_FORMAT = 7
+"""The format after `RocksStore.use_newest_format`. It adds a column family for the logs of indexes."""
 
 _FORMAT_KEY: Final = b"\x00format"
 _MARK_KEY: Final = b"\x00mark"
@@ -131,20 +133,23 @@ class RocksStore(RocksReader):
         exists = (path / "CURRENT").exists()
         if exists:
             require_known_format(path, _FORMAT_KEY, (FORMAT, NEWEST_FORMAT), max_open_files)
-        common, history = tuned(cache_size, memtable, max_open_files)
+        common, history, index_log = tuned(cache_size, memtable, max_open_files)
         # Compactions begin after the first flush, so that clients are served sooner after a start. But on a small
         # volume, which has smaller memtables, they begin at once, because they free space.
         self._delays_compactions = exists and memtable >= MEMTABLE_BYTES
         if self._delays_compactions:
             common.set_disable_auto_compactions(True)
         try:
-            families = Families(path, common, history)
+            families = Families(path, common, history, index_log)
         except Exception as error:
             raise opening_error(path, error) from error
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
-        if families.history is not None and self._format < HISTORY_FORMAT:
-            self._write_format(HISTORY_FORMAT)  # The previous process ended before it could flush the new format.
+        # The previous process may have created a family, and ended before it could flush the new format.
+        if families.index_log is not None and self._format < NEWEST_FORMAT:
+            self._write_format(NEWEST_FORMAT)
+        elif families.history is not None and self._format < HISTORY_FORMAT:
+            self._write_format(HISTORY_FORMAT)
         elif not self._format:
             self._write_format(FORMAT)
             self._flush_db()
@@ -165,18 +170,21 @@ class RocksStore(RocksReader):
         if self._format == NEWEST_FORMAT:
             return
         try:
-            has_history = self._families.history is not None or self._families.begin_history()
+            if self._families.history is None:
+                if not self._families.begin_history():
+                    return
+                self._write_format(HISTORY_FORMAT)  # The next step may fail, and the history has its family already.
+            self._families.begin_index_log()
         except Exception as error:
             raise self._failure(error) from error
-        if has_history:
-            self._write_format(NEWEST_FORMAT)
-            self._flusher.submit(self._flush_db)  # Earlier versions need this row to explain their error.
+        self._write_format(NEWEST_FORMAT)
+        self._flusher.submit(self._flush_db)  # Earlier versions need this row to explain their error.
 
     def allows_deferral(self) -> bool:
         return self._format >= DEFERRAL_FORMAT
 
     def new_index_settings(self) -> bytes | None:
-        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format == NEWEST_FORMAT else None
+        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format >= INDEX_FORMAT else None
 
     def has_spare_room(self) -> bool:
         return self._rewriting.has_spare_room()

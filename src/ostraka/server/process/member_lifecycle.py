@@ -45,7 +45,7 @@ from ostraka.node.host import Host
 from ostraka.node.probation import Probation
 from ostraka.storage.birth_record import Birth
 
-NEWEST_TABLE_VERSION: Final = 10
+NEWEST_TABLE_VERSION: Final = 11
 """From this command version on, all members can read the newest format of the table: see `storage.rocks_store`."""
 
 

@@ -47,6 +47,9 @@ UNLIMITED_ROWS: Final = 1 << 60
 BYTES_PER_ROW_COST: Final = 4 << 10
 """Bytes of a row that take as long to process as one small row."""
 
+UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
+"""Stands for the previous pair of a key, if a put has not read it. No other pair has an empty key."""
+
 _CHANGE_ID: Final = 9
 """The offset of a row's own change id."""
 _LINKS: Final = _CHANGE_ID + CHANGE_ID_BYTES
@@ -173,7 +176,7 @@ def rows_of(table: TableView, keys: Sequence[bytes]) -> list[bytes | None]:
 def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue | None, KeyValue] | Failure:
     """Set the key at this revision. Returns the key before and after the change.
 
-    If the command doesn't need the previous value, the old pair may have an empty key and an empty value.
+    If the command doesn't need the previous value, the old pair may be `UNREAD`.
     """
     key, value, owner = command.key, command.value, command.lease
     keeps = command.ignore_value or command.ignore_lease
@@ -182,12 +185,13 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     present = b"c" + key
     row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
     old: KeyValue | None
+    reported: KeyValue | None = UNREAD
     if row is not None and row[0] == _SUMMARY:
-        if not keeps and (done := _overwrite(table, command, present, row, revision, sub)) is not None:
-            return done
+        if not keeps and (new := _overwrite(table, command, present, row, revision, sub)) is not None:
+            return UNREAD, new
         row, old = _expand(row)
     else:
-        old = None if row is None else decode_pair(row)
+        old = reported = None if row is None else decode_pair(row)
     if owner and not lease.exists(table, owner):
         return error_messages.LEASE_NOT_FOUND
     if keeps:
@@ -208,12 +212,10 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     change_id = encode_change_id(revision, sub)
     row = next_header(row, change_id) + _encode(new)
     table.append_with_copy(b"h" + change_id, present, row)
-    return old, new
+    return reported, new
 
 
-def _overwrite(
-    table: Table, command: Put, present: bytes, summary: bytes, revision: int, sub: int
-) -> tuple[KeyValue, KeyValue] | None:
+def _overwrite(table: Table, command: Put, present: bytes, summary: bytes, revision: int, sub: int) -> KeyValue | None:
     """A fast path of `put` for an indexed key. Returns None if the lease or a link above level 0 would change."""
     last_revision, last_sub, number, links, created, version, owner = _decode_summary(summary)
     if owner != command.lease or number % _LINK_FACTOR == 0 or (owner and not lease.exists(table, owner)):
@@ -221,8 +223,8 @@ def _overwrite(
     new = _KeyValue(command.key, created, revision, version + 1, command.value, owner)
     header = _pack_linked_header(1 + len(links) // CHANGE_ID_BYTES, number + 1, revision, sub, last_revision, last_sub)
     summary = _encode((revision, sub, number + 1, links, created, version + 1, owner))
-    table.append_with_copy(b"h" + header[_CHANGE_ID:_LINKS], present, header + links + _encode(new), summary)
-    return _KeyValue(b"", created, last_revision, version, b"", owner), new
+    table.append_with_copy(b"h" + change_id_of(header), present, header + links + _encode(new), summary)
+    return new
 
 
 def append_change(table: Table, pair: KeyValue, sub: int) -> None:

@@ -35,7 +35,7 @@ class Table(TableView, Protocol):
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         """Append a row, and put the same value under the key `copy`. Faster than two calls if `copy` changes often.
 
-        Pass the value's `summary` only if the last call of the method `summary` has returned a summary of this copy.
+        `summary`: the value's summary, if the caller knows it. This saves time in a table with an index.
         """
 
     def delete(self, key: bytes) -> None: ...
@@ -44,7 +44,7 @@ class Table(TableView, Protocol):
 class Change(msgspec.Struct, frozen=True, gc=False):
     """The change of one key, for watchers. `old` is None for a creation, `new` is None for a deletion.
 
-    If a put has not read the previous value, `old` has an empty key and an empty value: see `database.mvcc.summarize`.
+    If a put has not read the previous value, `old` is `database.mvcc.UNREAD`, whose key is empty.
     """
 
     revision: int

@@ -6,6 +6,9 @@ store's files. So a large table keeps a summary of each small copy in memory (`s
 identifies the original row, and contains everything that the next change needs. A change then replaces only the
 summary, and the stored copy becomes outdated.
 
+Most changes replace the summary immediately (`overwrite`), so it may name an original row that is not committed yet.
+All other changes reach the index with their commit.
+
 Reads of an indexed key return the original row. A scan needs a lookup for each outdated copy, so the next commit
 refreshes these copies: it overwrites them with their current rows. The store always has exactly the existing keys.
 
@@ -49,6 +52,9 @@ Summaries = tuple[Callable[[bytes], bytes], Callable[[bytes], bytes]]
 """Two functions. The first returns the summary of a copy, which has 1 to 255 bytes. The second takes a copy or its
 summary, and returns the key of the original row."""
 
+_Kept = OrderedDict[bytes, bytes | None]
+"""The old summaries of the keys that have changed since a view was created. A dict allows no weak references."""
+
 
 def encode_settings(salt: bytes, pages: int) -> bytes:
     """The value of the row `INDEX_SETTINGS`."""
@@ -56,7 +62,7 @@ def encode_settings(salt: bytes, pages: int) -> bytes:
 
 
 class IndexedRows:
-    """The committed rows of a table that has an index. Keys include the table's prefix, as in a `Backing`."""
+    """The rows of a table with an index, without its pending writes. Keys include the prefix, as in a `Backing`."""
 
     def __init__(self, backing: Backing, prefix: bytes, copies: bytes, summaries: Summaries, settings: bytes) -> None:
         """Load the index, or create one if the store lacks its settings. `copies`: the copies' prefix in the table."""
@@ -67,17 +73,37 @@ class IndexedRows:
         self._summarize, self._original_key = summaries
         self._log: Final = prefix + INDEX_LOG
         self._index: Final = KeyIndex(*_decode_settings(settings), _records(backing, self._log))
-        # For each open view, the old summaries of keys changed since its creation. A dict allows no weak references.
-        self._kept: Final[WeakValueDictionary[int, OrderedDict[bytes, bytes | None]]] = WeakValueDictionary()
+        self._kept: Final[WeakValueDictionary[int, _Kept]] = WeakValueDictionary()  # One for each open view.
+        self._views: list[_Kept] | None = None  # The values of `_kept`, cached until the next view or commit.
+        self._uncommitted: dict[bytes, bytes] = {}  # The original rows of the overwrites since the last commit.
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
         self._refreshed_bytes = 0
         self._unindexed = backing.read(prefix + FIRST_UNINDEXED) if backing.read(prefix + INDEX_SETTINGS) else copies
         self.is_filling = False  # True if the last commit has added stored copies to the index, and more remain.
-        self._is_ahead = False  # True while the index has changes that the store lacks; stays true after an error.
+        self._is_ahead = False  # True during a commit, and stays true after an error.
 
     def summary(self, key: bytes) -> bytes | None:
         """The summary of this copy, or None if the index lacks it."""
         return self._index.get(key[self._name :]) if key.startswith(self._copies) else None
+
+    def overwrite(self, key: bytes, summary: bytes, original: bytes, row: bytes) -> bool:
+        """Replace the summary of a copy. The next commit must include `row`, under the key `original`.
+
+        Returns False, and changes nothing, unless the last lookup has found this copy.
+        """
+        before = self._index.overwrite(key[self._name :], summary)
+        if before is None:
+            return False
+        self._keep(key, before)
+        self._uncommitted[original] = row
+        return True
+
+    def _keep(self, key: bytes, before: bytes | None) -> None:
+        """Give the open views the summary that this key had before its change."""
+        if self._views is None:
+            self._views = list(self._kept.values())
+        for kept in self._views:
+            kept.setdefault(key, before)
 
     def read(self, key: bytes) -> bytes | None:
         """The row with this key, or None."""
@@ -86,7 +112,8 @@ class IndexedRows:
             return self._backing.read(key)
         self._require_consistent()
         original = self._prefix + self._original_key(summary)
-        return self._backing.read(original) or self._backing.view().original(original)  # `original` raises Corruption.
+        row = self._uncommitted.get(original) or self._backing.read(original)
+        return row or self._backing.view().original(original)  # `original` raises Corruption.
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         """The rows between these keys, as they are now."""
@@ -96,9 +123,9 @@ class IndexedRows:
     def view(self) -> View:
         """A snapshot of the current rows. Later commits don't change it."""
         self._require_consistent()
-        kept: OrderedDict[bytes, bytes | None] = OrderedDict()
-        self._kept[id(kept)] = kept
-        return _IndexedView(self, self._backing.view(), kept)
+        kept: _Kept = OrderedDict()
+        self._kept[id(kept)], self._views = kept, None
+        return _IndexedView(self, self._backing.view(), kept, self._uncommitted)
 
     def write(self, batch: Batch, appended: Batch, large: Collection[bytes]) -> None:
         """Write both batches atomically, together with the changes of the index. `large`: keys not to be indexed."""
@@ -106,20 +133,18 @@ class IndexedRows:
         self._is_ahead = True
         rows = self._take_refreshed()
         self._fill(rows)
-        views = list(self._kept.values())
         for key, row in batch.items():
             if key.startswith(self._copies):
                 summary = None if row is None or key in large else self._summarize(row)
                 before = self._index.replace(key[self._name :], summary)
-                for kept in views:
-                    kept.setdefault(key, before)
+                self._keep(key, before)
                 if before is not None and summary is not None:
                     continue
             rows[key] = row
         for number, record in self._index.take_records().items():
             rows[self._log + number.to_bytes(8)] = record
         self._backing.write(rows, appended)
-        self._is_ahead = False
+        self._is_ahead, self._views, self._uncommitted = False, None, {}
 
     def _fill(self, rows: Batch) -> None:
         """Add the next stored copies to the index, and record the progress in `rows`."""
@@ -170,19 +195,20 @@ class IndexedRows:
 class _IndexedView:
     """A view of the store, and of the index at the same moment."""
 
-    def __init__(self, rows: IndexedRows, stored: View, kept: Batch) -> None:
+    def __init__(self, rows: IndexedRows, stored: View, kept: _Kept, uncommitted: dict[bytes, bytes]) -> None:
         self._rows: Final = rows
         self._stored: Final = stored
-        self._kept: Final = kept  # The old summaries of the keys that have changed since the view was created.
+        self._kept: Final = kept
+        self._uncommitted: Final = uncommitted  # The original rows that the store lacked at that moment.
 
     def original(self, key: bytes) -> bytes:
-        return self._stored.original(key)
+        return self._uncommitted.get(key) or self._stored.original(key)
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        rows, kept, stored = self._rows, self._kept, self._stored
-        for key, row in stored.items(start, stop, reverse):
+        rows, kept = self._rows, self._kept
+        for key, row in self._stored.items(start, stop, reverse):
             summary = kept[key] if key in kept else rows.summary(key)
-            yield key, row if summary is None else rows.current(key, row, summary, stored)
+            yield key, row if summary is None else rows.current(key, row, summary, self)
 
 
 def _records(backing: Backing, log: bytes) -> Iterator[tuple[int, bytes]]:

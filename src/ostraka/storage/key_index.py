@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from hashlib import blake2s
+from struct import Struct
 from typing import Final
 
 import msgspec
@@ -36,6 +37,10 @@ _PAGE_OVERHEAD_BYTES: Final = 500  # The fixed cost of writing a row, expressed 
 _LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
+# Functions that read and write bytes in a page, by length. A slice of a bytearray takes twice as long.
+_READERS: Final = [Struct(f"{length}s").unpack_from for length in range(256)]
+_WRITERS: Final = [Struct(f"{length}s").pack_into for length in range(_VALUE + 256)]
+
 _END: Final = b"\1"
 
 _Page = tuple[int, list[memoryview]]
@@ -43,6 +48,17 @@ _Page = tuple[int, list[memoryview]]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
+
+
+class _Found:
+    """An entry that a lookup has found, and its place."""
+
+    def __init__(self, key: bytes, name: bytes, value: bytes, page: bytearray, at: int) -> None:
+        self.key: Final = key
+        self.name: Final = name  # The hash of the key.
+        self.value: Final = value
+        self.page: Final = page
+        self.at: Final = at
 
 
 class KeyIndex:
@@ -56,6 +72,7 @@ class KeyIndex:
         self._new_hasher: Final = blake2s(salt, digest_size=HASH_BYTES).copy
         self._pages: Final = [_new_page([b""]) for _ in range(pages)]
         self._changes: list[bytes] = []  # Entries changed since `take_records`. A removed key has no value.
+        self._found: _Found | None = None  # The entry of the last `get`, until the next change.
         self._bytes_due = 0  # Bytes of pages that are still to be written for earlier changes.
         self._next_page = 0
         self._first_record = self._next_record = 0  # The log has the records with first ≤ number < next.
@@ -68,13 +85,29 @@ class KeyIndex:
         page = self._pages[self._page_of(name)]
         start = _bucket_start(len(page), name)
         at = page.find(name, start, start + BUCKET_BYTES)
-        return None if at < 0 else bytes(page[at + _VALUE : at + _VALUE + page[at + HASH_BYTES]])
+        if at < 0:
+            return None
+        self._found = found = _Found(key, name, _value_at(page, at), page, at)
+        return found.value
+
+    def overwrite(self, key: bytes, value: bytes) -> bytes | None:
+        """A faster `replace`, directly after `get` has found this key. Otherwise changes nothing, and returns None."""
+        found, self._found = self._found, None
+        if found is None or found.key != key:
+            return None
+        entry = found.name + _LENGTHS[len(value)] + value
+        if len(value) == len(found.value):
+            _WRITERS[len(entry)](found.page, found.at, entry)
+        else:
+            self._store(found.name, entry)
+        self._changes.append(entry)
+        return found.value
 
     def replace(self, key: bytes, value: bytes | None) -> bytes | None:
         """Set the value of this key, or remove the key if the value is None. Returns the previous value."""
         name = self._hash(key)
         entry = name + b"\0" if value is None else name + _LENGTHS[len(value)] + value
-        before = self._store(name, entry)
+        before, self._found = self._store(name, entry), None
         if value != before:
             self._changes.append(entry)
         return before
@@ -142,8 +175,8 @@ class KeyIndex:
             at = end = page.rfind(_END, start, stop)
             before = None
         else:
-            end = at + _VALUE + page[at + HASH_BYTES]
-            before = bytes(page[at + _VALUE : end])
+            before = _value_at(page, at)
+            end = at + _VALUE + len(before)
         new = entry if len(entry) > _VALUE else b""
         if len(new) != end - at:  # The later entries of the bucket must move.
             new += bytes(page[end:stop]).rstrip(b"\0")
@@ -167,6 +200,12 @@ class KeyIndex:
 def _bucket_start(page_bytes: int, name: bytes) -> int:
     """The offset of the bucket for this hash or entry, in a page of this size."""
     return (name[2] << 16 | name[3] << 8 | name[4]) * BUCKET_BYTES % page_bytes
+
+
+def _value_at(page: bytearray, at: int) -> bytes:
+    """The value of the entry at this offset."""
+    value: bytes = _READERS[page[at + HASH_BYTES]](page, at + _VALUE)[0]
+    return value
 
 
 def _new_page(buckets: list[bytes]) -> bytearray:

@@ -64,7 +64,7 @@ class Store(Protocol):
         """
 
     def use_newest_format(self) -> None:
-        """From now on, use references for large copies, separate files for the history, deferred copies and indexes.
+        """From now on, use references for large copies, separate column families, deferred copies and indexes.
 
         Afterwards, earlier versions of Ostraka can't open the store. A call during a flush changes nothing, so repeat
         it later. Raises StorageError if disk space or file descriptors are missing. RocksDB may then have done half of
@@ -160,7 +160,7 @@ class Table:
         """The summary of this copy if the index has it, or else the same as `get`. Call it before changing a copy."""
         full = self._prefix + key
         if self._index is not None:
-            return (None if full in self._pending else self._index.begin_change(full)) or self.get(key)
+            return (None if full in self._pending else self._index.summary(full)) or self.get(key)
         if (value := self._deferred.rows.get(full)) is not None:
             return value
         is_cached = full in self._hot or full in self._warm
@@ -196,18 +196,19 @@ class Table:
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         """Append an original row, and put its copy. The copy is deferred if it replaces a small, cached row.
 
-        Pass the value's `summary` only if the last call of the method `summary` has returned a summary of this copy.
+        With the value's `summary`, an indexed copy is replaced faster, if it was the last one that was looked up.
         """
-        self.append(key, value)
-        full = self._prefix + copy
+        key, copy = self._prefix + key, self._prefix + copy
+        self._appended[key] = value
         if len(value) >= self._large_bytes:
-            self.put(copy, value)
-        elif self._index is not None:
-            self._write_later(full, value)
-            if summary is not None:
-                self._index.end_change(full, value, summary)
-        elif not self._defer(full, value, key):
-            self._write_later(full, value)
+            self._large += (key, copy)
+        elif self._index is None:
+            if self._defer(copy, value, key):
+                return
+        elif summary is not None and copy not in self._pending and self._index.overwrite(copy, summary, key, value):
+            self._forget(copy)
+            return
+        self._write_later(copy, value)
 
     def _defer(self, key: bytes, value: bytes, original: bytes) -> bool:
         """Defer this copy if possible. Returns False if it must be written with the next commit."""
@@ -221,10 +222,8 @@ class Table:
             return False
         if self._allows_deferral is None or deferred.is_writing() or not self._allows_deferral():
             return False
-        del self._hot[key]
-        self._hot_size -= len(key) + len(before) + ROW_OVERHEAD_BYTES
-        self._warm.pop(key, None)
-        deferred.add(key, value, original)
+        self._forget(key)
+        deferred.add(key, value, original[len(self._prefix) :])
         return True
 
     def _restore_deferred(self, find_copy: FindCopy) -> None:
@@ -261,6 +260,13 @@ class Table:
         self._hot[key] = value
         if 2 * self._hot_size > self._cache_size:
             self._warm, self._hot, self._hot_size = self._hot, {}, 0
+
+    def _forget(self, key: bytes) -> None:
+        """Remove a row from the cache."""
+        if key in self._hot:
+            self._hot_size -= len(key) + len(self._hot.pop(key) or b"") + ROW_OVERHEAD_BYTES
+        if key in self._warm:
+            del self._warm[key]
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[Pair]:
         """The rows with start ≤ key < stop, in byte order. `stop` None: up to the end.

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.database import commands, error_messages, txn
+from ostraka.database.mvcc import UNREAD
 from ostraka.database.users import NOBODY, Caller
 from ostraka.model.ids import Index
 from ostraka.model.machine import Change, Outcome
@@ -217,4 +218,4 @@ def _summarized(change: Change) -> Change:
     """The change as a put reports it if it has not read the previous value."""
     if change.old is None or change.new is None:
         return change
-    return replace(change, old=replace(change.old, key=b"", value=b""))
+    return replace(change, old=UNREAD)

@@ -28,7 +28,16 @@ from tests.process.stored.make import ask
 from tests.process.test_recover import has_newest_format
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {"5ef2a39": 2, "2612f77": 2, "8334091": 2, "0aa8a0c": 3, "6f7f7b1": 4, "8b53f35": 5, "3e78bd9": 6}
+TABLE_FORMATS = {
+    "5ef2a39": 2,
+    "2612f77": 2,
+    "8334091": 2,
+    "0aa8a0c": 3,
+    "6f7f7b1": 4,
+    "8b53f35": 5,
+    "3e78bd9": 6,
+    "d7e9b37": 7,
+}
 """The format of the table that each version has made with Raft."""
 
 
@@ -93,9 +102,10 @@ def test_the_stored_table_of_format_5_has_an_outdated_copy(tmp_path: Path) -> No
         assert b"last" in [decode_pair(row).value for _, row in table.scan(b"h", b"i")]
 
 
-def test_the_stored_table_of_format_6_has_an_index_and_an_outdated_copy(tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", ["3e78bd9", "d7e9b37"])
+def test_the_stored_tables_of_formats_6_and_7_have_an_index_and_an_outdated_copy(version: str, tmp_path: Path) -> None:
     """The log does not repeat the key's last change, so a member must find it with the index."""
-    with open_table("3e78bd9", tmp_path / "table") as store:
+    with open_table(version, tmp_path / "table") as store:
         prefix = Descriptor().prefix(DEFAULT_GROUP)
         table, indexed = store.table(prefix), store.table(prefix, COPIES, find_copy, SUMMARIES)
         assert table.get(INDEX_SETTINGS) is not None and table.get(FIRST_ORIGINAL) is None
@@ -105,9 +115,9 @@ def test_the_stored_table_of_format_6_has_an_index_and_an_outdated_copy(tmp_path
         assert decode_pair(indexed.get(b"cchanged")).value == b"last"
 
 
-@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c", "6f7f7b1", "8b53f35"])
+@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c", "6f7f7b1", "8b53f35", "3e78bd9"])
 def test_the_history_survives_the_change_of_the_table_format(version: str, tmp_path: Path) -> None:
-    """The tables of these versions have the formats 2, 3, 4 and 5."""
+    """The tables of these versions have the formats 2 to 6."""
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
         shutil.copytree(STORED / version / "raft" / "data", node.data)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import closing
-from itertools import islice
+from itertools import islice, product
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -62,6 +62,7 @@ class IndexedHistory(History):
 
     def __init__(self, path: Path | None, cache_size: int = 0) -> None:
         self.cache_size = cache_size
+        self.passes_summaries = True
         super().__init__(path)
 
     def open(self) -> None:
@@ -80,7 +81,13 @@ class IndexedHistory(History):
             self.table.get(key)
         before = self.rows.get(key)
         assert self.table.summary(key) in (before, before and summarize(before))
-        super().put(key, b"h%08d" % (self.revision + 1) + value, reads=False)
+        self.put_without_lookup(key, value)
+
+    def put_without_lookup(self, key: bytes, value: bytes) -> None:
+        original = self.next_original()
+        row = key + b"=" + original + value
+        self.table.append_with_copy(original, key, row, summarize(row) if self.passes_summaries else None)
+        self.rows |= {original: row, key: row}
 
     def create(self, keys: list[bytes]) -> None:
         """Create these keys without caching them, so that their next change is a miss."""
@@ -128,10 +135,11 @@ def small_indexes(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     LOOPS.clear()
 
 
-@pytest.fixture(params=["rocksdb", "memory"])
+@pytest.fixture(params=["rocksdb", "memory", "memory, puts without summaries"])
 def history(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IndexedHistory]:
     """A history without a cache, so that each read needs the index or the store."""
     made = IndexedHistory(tmp_path if request.param == "rocksdb" else None)
+    made.passes_summaries = request.param != "memory, puts without summaries"
     made.store.use_newest_format()
     yield made
     made.store.close()
@@ -348,6 +356,110 @@ def test_scans_and_pins_show_the_rows_at_the_time_of_their_call(history: Indexed
     pinned.release()
 
 
+# Overwrites before their commit.
+
+
+@pytest.mark.parametrize("before", ["its lookup", "no lookup", "another lookup", "a pending put", "a pending deletion"])
+def test_a_summary_is_used_only_after_the_lookup_of_a_copy_without_pending_writes(before: str) -> None:
+    history = IndexedHistory(None)
+    history.outdate()
+    if before != "no lookup":
+        history.table.summary(b"c1")
+    match before:
+        case "another lookup":
+            history.table.summary(b"c2")
+        case "a pending put":
+            history.put_without_lookup(b"c1", history.large_value())
+        case "a pending deletion":
+            history.delete(b"c1")
+    history.put_without_lookup(b"c1", b"newer")
+    # The original rows are pending in all cases. The copy is pending unless its summary was replaced.
+    assert history.table.pending_rows() == {"its lookup": 1, "no lookup": 2, "another lookup": 2}.get(before, 3)
+    history.check()
+    history.compact()
+    history.reopen()
+    history.check()
+
+
+@pytest.mark.parametrize("cache_size", [0, 600, CACHE_BYTES])
+def test_reads_show_uncommitted_overwrites(cache_size: int) -> None:
+    """In the small cache, the read of another key may move the old row to the older half."""
+    history = IndexedHistory(None, cache_size)
+    history.outdate()
+    for value in (b"first", b"second"):
+        for key in KEYS:
+            for other in KEYS:
+                history.table.get(key)
+                history.table.get(other)
+                history.put(key, value)
+                assert history.table.get(key) == history.table.peek(key) == history.rows[key]
+            history.check()
+        history.table.commit()
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_scans_between_uncommitted_overwrites_show_the_rows_of_their_call(
+    history: IndexedHistory, reverse: bool
+) -> None:
+    """The store never has the original rows of the first values, because their own commit deletes them."""
+    history.outdate()
+    pinned, at_the_pin, scans = history.table.pin(), dict(history.rows), []
+    for value in (b"first", b"second", b"third"):
+        scans.append((history.table.scan(b"c", b"d", reverse), between(history.rows, b"c", b"d", reverse)))
+        for key in (b"c1", b"c5"):
+            history.put(key, value)
+    scans.append((history.table.scan(b"c", b"d", reverse), between(history.rows, b"c", b"d", reverse)))
+    history.compact()
+    history.change(KEYS, b"last")
+    history.compact()
+    for found, expected in scans:
+        assert list(found) == expected
+    assert dict(pinned.scan(b"\1", None)) == at_the_pin
+    pinned.release()
+    history.table.commit()
+    history.check()
+
+
+def test_a_pin_has_the_uncommitted_overwrites_before_it(history: IndexedHistory) -> None:
+    history.outdate()
+    history.put(b"c1", b"before")
+    pinned, expected = history.table.pin(), dict(history.rows)
+    history.put(b"c1", b"after")
+    assert dict(pinned.scan(b"\1", None)) == expected
+    pinned.release()
+
+
+@pytest.mark.parametrize("scans", [False, True], ids=["no scan", "a scan after each change"])
+def test_one_commit_can_overwrite_delete_and_enlarge_a_key(scans: bool) -> None:
+    """Tries all sequences of three changes."""
+    for changes in product(["small", "large", "delete"], repeat=3):
+        history = IndexedHistory(None)
+        history.outdate()
+        for change in changes:
+            if change != "delete":
+                history.put(b"c1", history.large_value() if change == "large" else b"small")
+            elif b"c1" in history.rows:
+                history.delete(b"c1")
+            if scans:
+                history.check()
+        history.compact()
+        history.check()
+        history.reopen()
+        history.check()
+
+
+def test_a_crash_loses_uncommitted_overwrites_entirely(history: IndexedHistory) -> None:
+    history.outdate()
+    committed = dict(history.rows)
+    for key in KEYS:
+        history.put(key, b"lost")
+    history.check()
+    history.rows = committed
+    history.reopen()
+    assert [history.table.summary(key) for key in KEYS] == [summarize(committed[key]) for key in KEYS]
+    history.check()
+
+
 # Refreshing.
 
 
@@ -497,9 +609,10 @@ class Indexing(Deferring):
         self.revision += 1
         table, rows = self.tables[prefix], self.rows[prefix]
         key, original = self.chance.choice(KEYS), b"h%08d" % self.revision
-        before = rows.get(key)
-        assert table.summary(key) in (before, before and summarize(before))
-        if before and self.chance.random() < 0.12:
+        lookups = self.chance.choices([[key], [key, self.chance.choice(KEYS)], []], [8, 1, 1])[0]
+        for each in lookups:
+            assert table.summary(each) in (rows.get(each), rows.get(each) and summarize(rows[each]))
+        if key in rows and self.chance.random() < 0.12:
             table.delete(key)
             table.append(original, key)
             rows[original] = key
@@ -507,7 +620,8 @@ class Indexing(Deferring):
         else:
             size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(20)
             rows[original] = rows[key] = key + b"=" + original + self.chance.randbytes(size)
-            table.append_with_copy(original, key, rows[key])
+            summary = summarize(rows[key]) if self.chance.random() < 0.85 else None
+            table.append_with_copy(original, key, rows[key], summary)
 
     def commit(self, prefix: bytes) -> None:
         super().commit(prefix)

@@ -30,6 +30,14 @@ class LoggedIndex:
         assert self.index.replace(key, value) == self.values.get(key)
         self.values[key] = value
 
+    def get_and_overwrite(self, key: bytes, value: bytes) -> None:
+        """Overwrite a key directly after its lookup. A missing key must stay missing."""
+        before = self.values.setdefault(key, None)
+        assert self.index.get(key) == before
+        assert self.index.overwrite(key, value) == before
+        if before is not None:
+            self.values[key] = value
+
     def commit(self) -> int:
         """Write the new records to the log. Returns their size in bytes."""
         written = 0
@@ -74,13 +82,64 @@ def test_the_index_does_the_same_as_a_dict_and_can_be_loaded_after_each_commit(
     for _ in range(120):
         for _ in range(chance.choice([0, 1, 1, 2, 5, 20])):
             key, new = chance.choice(keys), chance.randbytes(chance.choice([1, 2, 40, 40, 255]))
-            logged.replace(key, chance.choice([new, new, new, b"\0", None, logged.values.get(key)]))
+            value = chance.choice([new, new, new, b"\0", None, logged.values.get(key)])
+            if value is not None and chance.random() < 0.4:
+                logged.get_and_overwrite(key, value)
+            else:
+                logged.index.get(other := chance.choice(keys))
+                logged.replace(key, value)
+                assert logged.index.overwrite(other, new) is None
         logged.commit()
         logged.check()
         first_records.add(min(logged.log, default=0))
         if chance.random() < 0.2:
             logged.index = logged.load()
     assert len(first_records) > 10, "the log has lost its oldest records many times"
+
+
+@pytest.mark.parametrize("length", [1, VALUE_BYTES - 1, VALUE_BYTES, VALUE_BYTES + 1, 255])
+def test_an_overwrite_changes_only_its_key(length: int) -> None:
+    """Values of another length move the later entries of a bucket. The longest ones make the page grow."""
+    chance, logged = random.Random(1), LoggedIndex(1)
+    logged.fill(100)
+    for key in list(logged.values):
+        logged.get_and_overwrite(key, chance.randbytes(length))
+        logged.commit()
+    logged.check()
+    for number in range(500):  # A growing page parses its entries, so it would fail on the rest of an old value.
+        logged.replace(b"new %d" % number, bytes(VALUE_BYTES))
+    logged.commit()
+    logged.check()
+
+
+@pytest.mark.parametrize("between", ["another lookup", "a replacement", "a removal", "new keys", "an overwrite"])
+def test_an_overwrite_changes_nothing_unless_it_follows_the_lookup_of_its_key(between: str) -> None:
+    logged = LoggedIndex(1)
+    logged.fill(3)
+    logged.index.get(b"1")
+    match between:
+        case "another lookup":
+            logged.index.get(b"2")
+        case "a replacement":
+            logged.replace(b"0", b"shorter")
+        case "a removal":
+            logged.replace(b"1", None)
+        case "new keys":
+            logged.fill(100)
+        case "an overwrite":
+            logged.get_and_overwrite(b"1", b"shorter")
+    logged.commit()
+    assert logged.index.overwrite(b"1", b"x" * VALUE_BYTES) is None
+    assert logged.index.take_records() == {}
+    logged.check()
+
+
+def test_a_loaded_index_overwrites_nothing_before_its_first_lookup() -> None:
+    logged = LoggedIndex(1)
+    logged.fill(1)
+    logged.index = logged.load()
+    assert logged.index.overwrite(b"0", b"new") is None
+    logged.check()
 
 
 def test_a_log_without_all_pages_has_all_changes() -> None:

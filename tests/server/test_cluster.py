@@ -9,9 +9,19 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database.commands import Done, InitialMembers, MemberInfo, Publish, encode
-from ostraka.errors import MembersChanged, NotCaughtUp, NotExecuted, NotLeader, OutcomeUnknown, Refused, Removed
+from ostraka.errors import (
+    MembersChanged,
+    NotCaughtUp,
+    NotExecuted,
+    NotLeader,
+    OutcomeUnknown,
+    Refused,
+    Removed,
+    StorageError,
+)
 from ostraka.model.engine import Settings
 from ostraka.model.requests import Members, Request
+from ostraka.server.process import member_lifecycle
 from ostraka.server.process.member_lifecycle import MemberLifecycle, was_removed
 from ostraka.server.services.maintenance import NO_CHOICE
 from ostraka.server.services.member_changes import ASK_ANOTHER_MEMBER, KEY_TAKEN, NO_KEY, TOO_FEW_VOTERS
@@ -363,6 +373,24 @@ def roster(world: World, *first: int) -> MemberLifecycle:
         on_registered=world.said.append,
     )
     return its
+
+
+def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog, monkeypatch):
+    world, attempts = cluster_of(ME), []
+
+    def fail():
+        attempts.append(None)
+        raise StorageError("no space")
+
+    monkeypatch.setattr(member_lifecycle, "NEWEST_TABLE_VERSION", 0)
+    monkeypatch.setattr(world.host.store, "use_newest_format", fail)
+    lifecycle = roster(world, ME)
+    lifecycle.start()
+    world.group.proposed[0][1](None, OutcomeUnknown("?"))
+    lifecycle.announce_version()
+    assert len(attempts) >= 2
+    (warning,) = caplog.messages
+    assert "no space" in warning and "restart this member" in warning
 
 
 def test_initial_members_register_their_urls_until_it_is_committed():

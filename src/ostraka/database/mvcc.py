@@ -140,7 +140,7 @@ SUMMARIES: Final = summarize, history_key
 
 
 def next_header(previous: bytes | None, change_id: bytes) -> bytes:
-    """The header of a new change, from the row of the key's previous change."""
+    """The header of a new change, from the row of the key's previous change. `_put_indexed` repeats one case."""
     if previous is None:
         return _FIRST_HEADER + change_id
     last = previous[_CHANGE_ID:_LINKS]
@@ -185,9 +185,9 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     present = b"c" + key
     row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
     old: KeyValue | None
-    reported: KeyValue | None = UNREAD
+    reported: KeyValue | None = UNREAD  # The same as `old`, unless that is only from a summary.
     if row is not None and row[0] == _SUMMARY:
-        if not keeps and (new := _overwrite(table, command, present, row, revision, sub)) is not None:
+        if not keeps and (new := _put_indexed(table, command, present, row, revision, sub)) is not None:
             return UNREAD, new
         row, old = _expand(row)
     else:
@@ -215,9 +215,12 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     return reported, new
 
 
-def _overwrite(table: Table, command: Put, present: bytes, summary: bytes, revision: int, sub: int) -> KeyValue | None:
-    """A fast path of `put` for an indexed key. Returns None if the lease or a link above level 0 would change."""
-    last_revision, last_sub, number, links, created, version, owner = _decode_summary(summary)
+def _put_indexed(table: Table, command: Put, present: bytes, last: bytes, revision: int, sub: int) -> KeyValue | None:
+    """A fast path of `put`, for a key with the summary `last`. Returns None if its lease or a higher link would change.
+
+    The results must equal those of `next_header` and `summarize`, or members would have different states.
+    """
+    last_revision, last_sub, number, links, created, version, owner = _decode_summary(last)
     if owner != command.lease or number % _LINK_FACTOR == 0 or (owner and not lease.exists(table, owner)):
         return None
     new = _KeyValue(command.key, created, revision, version + 1, command.value, owner)

@@ -189,7 +189,7 @@ class TableSection:
         self._table.append(self._prefix + key, value)
 
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
-        self._table.append_with_copy(self._prefix + key, self._prefix + copy, value)
+        self._table.append_with_copy(self._prefix + key, self._prefix + copy, value, summary)
 
     def delete(self, key: bytes) -> None:
         self._table.delete(self._prefix + key)

@@ -33,7 +33,7 @@ PREFIX_BYTES: Final = 13
 """Length of the prefix of a group's keys: see `node.state_location`."""
 
 _GROUP: Final = ord("g")  # The first byte of this prefix.
-_HISTORY: Final = b"h"  # The first byte after the prefix: see `database.mvcc`.
+_HISTORY_START: Final = b"h"  # The first byte after the prefix: see `database.mvcc`.
 _COMMON: Final = "default"
 _HISTORY_FAMILY: Final = "history"
 _INDEX_LOG_FAMILY: Final = "index log"
@@ -57,8 +57,8 @@ class Families:
         self.common: Final[Any] = rocksdict.Rdict(str(path), common, column_families=options, access_type=mode)
         self.history: Any = None  # None until `begin_history`.
         self.index_log: Any = None  # None until `begin_index_log`.
-        self._history: _OwnFamily | None = None
-        self._index_log: _OwnFamily | None = None
+        self._own_history: _OwnFamily | None = None
+        self._own_index_log: _OwnFamily | None = None
         self._empty: Any = None
         self._flushes_common: Final = Lock()
         self._is_open = True
@@ -101,7 +101,10 @@ class Families:
         self._use_index_log()
 
     def _create(self, name: str) -> None:
-        """Create a family, unless an earlier attempt has created it. Raises RocksDB's errors."""
+        """Create a family, unless an earlier attempt has created it. Raises RocksDB's errors.
+
+        If an earlier attempt failed after the creation, rocksdict may find the family only after the next start.
+        """
         try:
             self.common.create_column_family(name, self._options[name])
         except Exception as error:
@@ -124,32 +127,34 @@ class Families:
         """The family to which this key belongs; None for the common family."""
         if len(key) <= PREFIX_BYTES or key[0] != _GROUP:
             return None
-        if key[PREFIX_BYTES] == _HISTORY[0]:
-            own = self._history
+        if key[PREFIX_BYTES] == _HISTORY_START[0]:
+            own = self._own_history
         elif key[PREFIX_BYTES] == INDEX_LOG[0] and key.startswith(INDEX_LOG, PREFIX_BYTES):
-            own = self._index_log
+            own = self._own_index_log
         else:
             return None
         return own if own is not None and own.owns(key) else None
 
     def may_be_apart(self, start: bytes, stop: bytes) -> bool:
         """True if keys between these two may belong to other families than the common one."""
-        if self._history is None:
+        if self._own_history is None:
             return False
         prefix = start[:PREFIX_BYTES]
         if len(prefix) < PREFIX_BYTES or not stop.startswith(prefix):
             return True
-        start, stop = start[PREFIX_BYTES:], stop[PREFIX_BYTES:]
-        return self._history.overlaps(start, stop) or (
-            self._index_log is not None and self._index_log.overlaps(start, stop)
-        )
+        start, stop, log = start[PREFIX_BYTES:], stop[PREFIX_BYTES:], self._own_index_log
+        return self._own_history.overlaps(start, stop) or (log is not None and log.overlaps(start, stop))
 
     def all(self) -> list[Any]:
         """The families that can have rows. The common one is the first, and that of the history is the last."""
         return [family for family in (self.common, self.index_log, self.history) if family is not None]
 
     def files(self, family: Any) -> list[dict[str, Any]]:
-        """RocksDB's descriptions of this family's files."""
+        """RocksDB's descriptions of this family's files.
+
+        rocksdict doesn't name a file's family, so the first key decides. This is wrong for a file of the common family
+        that begins with a deleted older row, until a compaction removes that row. So use the result only for estimates.
+        """
         return [file for file in self.common.live_files() if self.family_of(file["start_key"]) is family]
 
     def flush(self) -> None:
@@ -171,7 +176,7 @@ class Families:
         """Interrupt all compactions, and close the database. Errors are ignored: call `flush` first to see them."""
         self._is_open = False
         self.common.cancel_all_background(True)  # Otherwise each `close` below would flush only its own family.
-        for own in (self._history, self._index_log):
+        for own in (self._own_history, self._own_index_log):
             if own is not None:
                 own.handle = None  # It would keep the database open.
         for family in (self._empty, self.index_log, self.history, self.common):
@@ -181,12 +186,12 @@ class Families:
 
     def _use_history(self) -> None:
         self._empty = self.common.get_column_family(_EMPTY_FAMILY)
-        self._history = _OwnFamily(self.common, _HISTORY_FAMILY, _HISTORY)
-        self.history = self._history.family
+        self._own_history = _OwnFamily(self.common, _HISTORY_FAMILY, _HISTORY_START)
+        self.history = self._own_history.family
 
     def _use_index_log(self) -> None:
-        self._index_log = _OwnFamily(self.common, _INDEX_LOG_FAMILY, INDEX_LOG)
-        self.index_log = self._index_log.family
+        self._own_index_log = _OwnFamily(self.common, _INDEX_LOG_FAMILY, INDEX_LOG)
+        self.index_log = self._own_index_log.family
 
 
 class _OwnFamily:

@@ -91,7 +91,7 @@ class IndexedRows:
 
         Returns False, and changes nothing, unless the last lookup has found this copy.
         """
-        before = self._index.overwrite(key[self._name :], summary)
+        before = self._index.overwrite(key[self._name :], summary) if key.startswith(self._copies) else None
         if before is None:
             return False
         self._keep(key, before)
@@ -199,7 +199,8 @@ class _IndexedView:
         self._rows: Final = rows
         self._stored: Final = stored
         self._kept: Final = kept
-        self._uncommitted: Final = uncommitted  # The original rows that the store lacked at that moment.
+        # Includes the original rows that `stored` lacks. A commit replaces this dict, and never removes a row from it.
+        self._uncommitted: Final = uncommitted
 
     def original(self, key: bytes) -> bytes:
         return self._uncommitted.get(key) or self._stored.original(key)

@@ -80,12 +80,13 @@ class KeyIndex:
         self._load(log)
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of this key, or None."""
+        """The value of this key, or None. Remembers the place of the entry for `overwrite`."""
         name = self._hash(key)
         page = self._pages[self._page_of(name)]
         start = _bucket_start(len(page), name)
         at = page.find(name, start, start + BUCKET_BYTES)
         if at < 0:
+            self._found = None
             return None
         self._found = found = _Found(key, name, _value_at(page, at), page, at)
         return found.value

@@ -31,8 +31,10 @@ DEFERRAL_FORMAT: Final = 5
 """The first format with deferred copies."""
 INDEX_FORMAT: Final = 6
 """The first format with indexes."""
-NEWEST_FORMAT = 7
-"""The format after `RocksStore.use_newest_format`. It adds a column family for the logs of indexes."""
+INDEX_LOG_FORMAT: Final = 7
+"""The first format with a column family for the logs of indexes."""
+NEWEST_FORMAT = INDEX_LOG_FORMAT
+"""The format after `RocksStore.use_newest_format`."""
 
 _FORMAT_KEY: Final = b"\x00format"
 _MARK_KEY: Final = b"\x00mark"
@@ -146,8 +148,8 @@ class RocksStore(RocksReader):
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
         # The previous process may have created a family, and ended before it could flush the new format.
-        if families.index_log is not None and self._format < NEWEST_FORMAT:
-            self._write_format(NEWEST_FORMAT)
+        if families.index_log is not None and self._format < INDEX_LOG_FORMAT:
+            self._write_format(INDEX_LOG_FORMAT)
         elif families.history is not None and self._format < HISTORY_FORMAT:
             self._write_format(HISTORY_FORMAT)
         elif not self._format:

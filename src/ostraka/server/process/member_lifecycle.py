@@ -7,7 +7,7 @@ runs it, too.
 
 from __future__ import annotations
 
-import contextlib
+import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -44,6 +44,8 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.probation import Probation
 from ostraka.storage.birth_record import Birth
+
+log = logging.getLogger("ostraka.server")
 
 NEWEST_TABLE_VERSION: Final = 11
 """From this command version on, all members can read the newest format of the table: see `storage.rocks_store`."""
@@ -179,6 +181,7 @@ class MemberLifecycle:
         self._settings: Final = settings
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
         self._request_pending = False  # True while a proposal is under way.
+        self._has_warned = False  # True after a failed change of the table's format.
         self._addresses: dict[NodeId, str] = {node: urls[0] for node, urls in birth.peer_urls.items() if urls}
         host.address_of = self._address_of
         host.check_disk = self._check_disk
@@ -223,13 +226,25 @@ class MemberLifecycle:
         """Announce this member's version at once, instead of at the next regular look."""
         self._look()
 
+    def _use_newest_format(self) -> None:
+        """Change the table's format. If this fails, for example because the disk is full, the next look tries again."""
+        try:
+            self.host.store.use_newest_format()
+        except StorageError as error:
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning(
+                    "the table keeps its older format, so puts may be slower: %s; "
+                    "correct the cause, and then restart this member",
+                    error,
+                )
+
     def _look(self) -> None:
         view = membership_view(self.host, self.group)
         if view is None or self._leave_if_removed(view) or self._request_pending:
             return
         if self.group.query(ReadStatus()).cluster_version >= NEWEST_TABLE_VERSION:
-            with contextlib.suppress(StorageError):  # If space or file descriptors are missing, try later.
-                self.host.store.use_newest_format()
+            self._use_newest_format()
         speaks_for = (self.host.identity.member,) if self.group.certified else self._birth.voters
         if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
             peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)

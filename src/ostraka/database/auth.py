@@ -67,7 +67,10 @@ ROOT_PERMISSION: Final = Permission(b"", OPEN_END, PermissionKind.READWRITE)
 
 _STATE_KEY: Final = b"ua"
 _encode: Final = msgspec.msgpack.Encoder().encode
-
+# Compiled code reads a constant of its own module much faster than an imported name, or a member of an enum.
+_READ: Final = PermissionKind.READ
+_WRITE: Final = PermissionKind.WRITE
+_Put: Final = Put
 
 _decode_state: Callable[[bytes], tuple[bool, int]] = msgspec.msgpack.Decoder(tuple[bool, int]).decode
 _decode_user: Callable[[bytes], User] = msgspec.msgpack.Decoder(User).decode
@@ -141,7 +144,7 @@ class AuthState:
 
     def read_error(self, caller: Caller, key: bytes, range_end: bytes = b"", keyspace: str = "") -> Failure | None:
         """Require the permission to read all keys in a range, given as in `Range`."""
-        return self._key_error(caller, PermissionKind.READ, key, range_end, keyspace)
+        return self._key_error(caller, _READ, key, range_end, keyspace)
 
     def readable_parts(self, caller: Caller, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
         """The parts of a range, given as in `Range`, that a user may read."""
@@ -150,11 +153,11 @@ class AuthState:
             return []
         if ROOT in user.roles:
             return [(key, range_end)]
-        return self._keys_of(user, PermissionKind.READ).within(key, range_end)
+        return self._keys_of(user, _READ).within(key, range_end)
 
     def write_error(self, caller: Caller, key: bytes, range_end: bytes = b"", keyspace: str = "") -> Failure | None:
         """Require the permission to write all keys in a range, given as in `Range`."""
-        return self._key_error(caller, PermissionKind.WRITE, key, range_end, keyspace)
+        return self._key_error(caller, _WRITE, key, range_end, keyspace)
 
     def keyspace_error(self, caller: Caller, keyspace: str) -> Failure | None:
         """Require any permission for a keyspace. Users without one can't find out if the keyspace exists."""
@@ -168,13 +171,13 @@ class AuthState:
         """Require all permissions that a command needs."""
         if not self.enabled:
             return None
+        if type(command) is _Put:  # Much faster than `match`.
+            return (
+                self.write_error(caller, command.key, b"", keyspace)
+                or (self.read_error(caller, command.key, b"", keyspace) if command.prev_kv else None)
+                or (self._lease_error(caller, command.lease, _WRITE) if command.lease else None)
+            )
         match command:
-            case Put():
-                return (
-                    self.write_error(caller, command.key, b"", keyspace)
-                    or (self.read_error(caller, command.key, b"", keyspace) if command.prev_kv else None)
-                    or (self._lease_error(caller, command.lease, PermissionKind.WRITE) if command.lease else None)
-                )
             case Range():
                 return self.read_error(caller, command.key, command.range_end, keyspace)
             case DeleteRange():
@@ -188,10 +191,10 @@ class AuthState:
             case LeaseGrant():
                 return self.identity_error(caller)
             case LeaseRevoke():
-                return self.identity_error(caller) or self._lease_error(caller, command.id, PermissionKind.WRITE)
+                return self.identity_error(caller) or self._lease_error(caller, command.id, _WRITE)
             case LeaseTimeToLive():
                 return self.identity_error(caller) or (
-                    self._lease_error(caller, command.id, PermissionKind.READ) if command.keys else None
+                    self._lease_error(caller, command.id, _READ) if command.keys else None
                 )
             case _:
                 return self.root_error(caller)

@@ -48,7 +48,7 @@ BYTES_PER_ROW_COST: Final = 4 << 10
 """Bytes of a row that take as long to process as one small row."""
 
 UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
-"""Stands for the previous pair of a key, if a put has not read it. No other pair has an empty key."""
+"""A placeholder for a key's previous pair that a put has not read. Only this pair has an empty key."""
 
 _CHANGE_ID: Final = 9
 """The offset of a row's own change id."""
@@ -65,7 +65,7 @@ _NO_LINK: Final = bytes(CHANGE_ID_BYTES)
 _SUMMARY: Final = 0x97
 """The first byte of a summary (a MessagePack array of 7 items). A row's first byte, its number of levels, is lower."""
 _pack_header: Final = struct.Struct(">BQQI").pack
-_pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # With the link of level 0.
+_pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # Packs a header and its link of level 0.
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
 _decode_summary: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes, int, int, int]).decode
 _KeyValue: Final = KeyValue  # Compiled code reads a constant of its own module much faster than an imported name.
@@ -140,7 +140,10 @@ SUMMARIES: Final = summarize, history_key
 
 
 def next_header(previous: bytes | None, change_id: bytes) -> bytes:
-    """The header of a new change, from the row of the key's previous change. `_put_indexed` repeats one case."""
+    """The header of a new change, from the row of the key's previous change.
+
+    `_put_indexed` duplicates one case of this function.
+    """
     if previous is None:
         return _FIRST_HEADER + change_id
     last = previous[_CHANGE_ID:_LINKS]
@@ -185,7 +188,7 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     present = b"c" + key
     row = table.get(present) if command.prev_kv or command.ignore_value else table.summary(present)
     old: KeyValue | None
-    reported: KeyValue | None = UNREAD  # The same as `old`, unless that is only from a summary.
+    reported: KeyValue | None = UNREAD  # Equals `old`, but stays `UNREAD` if only a summary was read.
     if row is not None and row[0] == _SUMMARY:
         if not keeps and (new := _put_indexed(table, command, present, row, revision, sub)) is not None:
             return UNREAD, new
@@ -216,8 +219,9 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
 
 
 def _put_indexed(table: Table, command: Put, present: bytes, last: bytes, revision: int, sub: int) -> KeyValue | None:
-    """A fast path of `put`, for a key with the summary `last`. Returns None if its lease or a higher link would change.
+    """A fast path of `put`, for a key with the summary `last`.
 
+    Returns None if the key's lease or a link above level 0 would change.
     The results must equal those of `next_header` and `summarize`, or members would have different states.
     """
     last_revision, last_sub, number, links, created, version, owner = _decode_summary(last)

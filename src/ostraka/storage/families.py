@@ -8,7 +8,7 @@ many short-lived rows would cause compactions that rewrite other rows. All other
 
 After a crash, all families must show the same commit, so they are always flushed together. rocksdict can't flush two
 families with one call. But with the option `atomic_flush`, RocksDB flushes all families before it compacts one of them.
-So `flush` compacts a further family, which is always empty.
+So `flush` compacts an extra family, which is always empty.
 
 A new database has only the common family, because earlier versions of Ostraka know no other. `begin_history` and
 `begin_index_log` create a family for all later rows of their kind. Older rows stay in the common family until they are
@@ -136,7 +136,7 @@ class Families:
         return own if own is not None and own.owns(key) else None
 
     def may_be_apart(self, start: bytes, stop: bytes) -> bool:
-        """True if keys between these two may belong to other families than the common one."""
+        """True if keys between these two may belong to a family other than the common one."""
         if self._own_history is None:
             return False
         prefix = start[:PREFIX_BYTES]
@@ -146,14 +146,15 @@ class Families:
         return self._own_history.overlaps(start, stop) or (log is not None and log.overlaps(start, stop))
 
     def all(self) -> list[Any]:
-        """The families that can have rows. The common one is the first, and that of the history is the last."""
+        """The families that can have rows. The common family is first, and the history's family is last."""
         return [family for family in (self.common, self.index_log, self.history) if family is not None]
 
     def files(self, family: Any) -> list[dict[str, Any]]:
         """RocksDB's descriptions of this family's files.
 
-        rocksdict doesn't name a file's family, so the first key decides. This is wrong for a file of the common family
-        that begins with a deleted older row, until a compaction removes that row. So use the result only for estimates.
+        Use the result only for estimates. rocksdict doesn't report a file's family, so this method infers it from the
+        file's first key. If a file of the common family begins with a deleted older row, the inferred family is wrong
+        until a compaction removes that row.
         """
         return [file for file in self.common.live_files() if self.family_of(file["start_key"]) is family]
 
@@ -178,7 +179,7 @@ class Families:
         self.common.cancel_all_background(True)  # Otherwise each `close` below would flush only its own family.
         for own in (self._own_history, self._own_index_log):
             if own is not None:
-                own.handle = None  # It would keep the database open.
+                own.handle = None  # The handle would keep the database open.
         for family in (self._empty, self.index_log, self.history, self.common):
             if family is not None:
                 with contextlib.suppress(Exception):
@@ -201,7 +202,7 @@ class _OwnFamily:
         """Open the family, and find each table's last row of this kind in the common family."""
         self._start: Final = start
         self._stop: Final = successor(start)
-        self._last_common: Final[dict[bytes, bytes]] = {}  # By the prefix of a table.
+        self._last_common: Final[dict[bytes, bytes]] = {}  # Maps a table's prefix to the key of that last row.
         rows = common.iter()
         rows.seek(bytes([_GROUP]))
         while rows.valid() and rows.key()[0] == _GROUP:
@@ -219,9 +220,9 @@ class _OwnFamily:
         self.handle: Any = common.get_column_family_handle(name)  # The same family, for a batch of writes.
 
     def owns(self, key: bytes) -> bool:
-        """True if this key, which is of the family's kind, is not among the older rows in the common family."""
+        """True if this key comes after the older rows in the common family. The key must be of this family's kind."""
         return not self._last_common or key > self._last_common.get(key[:PREFIX_BYTES], b"")
 
     def overlaps(self, start: bytes, stop: bytes) -> bool:
-        """True if rows of this kind may be between these keys of a table, which are without its prefix."""
+        """True if rows of this kind may be between these two keys. The keys don't include the table's prefix."""
         return start < self._stop and stop > self._start

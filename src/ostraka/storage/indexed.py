@@ -6,8 +6,8 @@ store's files. So a large table keeps a summary of each small copy in memory (`s
 identifies the original row, and contains everything that the next change needs. A change then replaces only the
 summary, and the stored copy becomes outdated.
 
-Most changes replace the summary immediately (`overwrite`), so it may name an original row that is not committed yet.
-All other changes reach the index with their commit.
+Most changes replace the summary immediately (`overwrite`), so a summary may identify an uncommitted original row.
+All other changes update the index when they are committed.
 
 Reads of an indexed key return the original row. A scan needs a lookup for each outdated copy, so the next commit
 refreshes these copies: it overwrites them with their current rows. The store always has exactly the existing keys.
@@ -53,7 +53,8 @@ Summaries = tuple[Callable[[bytes], bytes], Callable[[bytes], bytes]]
 summary, and returns the key of the original row."""
 
 _Kept = OrderedDict[bytes, bytes | None]
-"""The old summaries of the keys that have changed since a view was created. A dict allows no weak references."""
+"""The old summaries of the keys that have changed since a view was created. The type is `OrderedDict` because a plain
+dict doesn't support weak references."""
 
 
 def encode_settings(salt: bytes, pages: int) -> bytes:
@@ -89,7 +90,7 @@ class IndexedRows:
     def overwrite(self, key: bytes, summary: bytes, original: bytes, row: bytes) -> bool:
         """Replace the summary of a copy. The next commit must include `row`, under the key `original`.
 
-        Returns False, and changes nothing, unless the last lookup has found this copy.
+        The last lookup must have found this copy. Otherwise this method changes nothing, and returns False.
         """
         before = self._index.overwrite(key[self._name :], summary) if key.startswith(self._copies) else None
         if before is None:
@@ -99,7 +100,7 @@ class IndexedRows:
         return True
 
     def _keep(self, key: bytes, before: bytes | None) -> None:
-        """Give the open views the summary that this key had before its change."""
+        """Save this key's previous summary for each open view."""
         if self._views is None:
             self._views = list(self._kept.values())
         for kept in self._views:
@@ -199,7 +200,7 @@ class _IndexedView:
         self._rows: Final = rows
         self._stored: Final = stored
         self._kept: Final = kept
-        # Includes the original rows that `stored` lacks. A commit replaces this dict, and never removes a row from it.
+        # Includes the original rows that `stored` lacks. A commit starts a new dict, so this one keeps its rows.
         self._uncommitted: Final = uncommitted
 
     def original(self, key: bytes) -> bytes:

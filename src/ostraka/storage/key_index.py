@@ -37,7 +37,7 @@ _PAGE_OVERHEAD_BYTES: Final = 500  # The fixed cost of writing a row, expressed 
 _LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
 
-# Functions that read and write bytes in a page, by length. A slice of a bytearray takes twice as long.
+# Functions that read and write bytes in a page, one for each length. Slicing a bytearray takes twice as long.
 _READERS: Final = [Struct(f"{length}s").unpack_from for length in range(256)]
 _WRITERS: Final = [Struct(f"{length}s").pack_into for length in range(_VALUE + 256)]
 
@@ -51,7 +51,7 @@ _decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
 
 
 class _Found:
-    """An entry that a lookup has found, and its place."""
+    """An entry that a lookup has found, and its position in a page."""
 
     def __init__(self, key: bytes, name: bytes, value: bytes, page: bytearray, at: int) -> None:
         self.key: Final = key
@@ -72,7 +72,7 @@ class KeyIndex:
         self._new_hasher: Final = blake2s(salt, digest_size=HASH_BYTES).copy
         self._pages: Final = [_new_page([b""]) for _ in range(pages)]
         self._changes: list[bytes] = []  # Entries changed since `take_records`. A removed key has no value.
-        self._found: _Found | None = None  # The entry of the last `get`, until the next change.
+        self._found: _Found | None = None  # The entry that the last `get` found. Any change clears it.
         self._bytes_due = 0  # Bytes of pages that are still to be written for earlier changes.
         self._next_page = 0
         self._first_record = self._next_record = 0  # The log has the records with first ≤ number < next.
@@ -80,7 +80,7 @@ class KeyIndex:
         self._load(log)
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of this key, or None. Remembers the place of the entry for `overwrite`."""
+        """The value of this key, or None. Remembers the entry's position for `overwrite`."""
         name = self._hash(key)
         page = self._pages[self._page_of(name)]
         start = _bucket_start(len(page), name)
@@ -92,7 +92,10 @@ class KeyIndex:
         return found.value
 
     def overwrite(self, key: bytes, value: bytes) -> bytes | None:
-        """A faster `replace`, directly after `get` has found this key. Otherwise changes nothing, and returns None."""
+        """A faster `replace`, for use directly after `get` has found this key.
+
+        At any other time, it changes nothing and returns None.
+        """
         found, self._found = self._found, None
         if found is None or found.key != key:
             return None

@@ -297,7 +297,7 @@ def require_known_format(path: Path, key: bytes, known: tuple[int, int], max_ope
 
 
 def tuned(cache_size: int, memtable: int, max_open_files: int) -> tuple[Any, Any, Any]:
-    """RocksDB's options for the common family, for that of the history, and for that of the indexes' logs.
+    """RocksDB's options for three column families: the common one, the history, and the logs of indexes.
 
     With these options, RocksDB uses little memory and few threads, and writes almost no log files. Sizes are in bytes.
     """

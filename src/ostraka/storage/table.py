@@ -196,7 +196,7 @@ class Table:
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         """Append an original row, and put its copy. The copy is deferred if it replaces a small, cached row.
 
-        With the value's `summary`, an indexed copy is replaced faster, if it was the last one that was looked up.
+        `summary`: the value's summary. It speeds up replacing an indexed copy, if the last lookup found that copy.
         """
         key, copy = self._prefix + key, self._prefix + copy
         self._appended[key] = value

@@ -227,7 +227,7 @@ class MemberLifecycle:
         self._look()
 
     def _use_newest_format(self) -> None:
-        """Change the table's format. If this fails, for example because the disk is full, the next look tries again."""
+        """Change the table's format. If this fails, for example on a full disk, the next check tries again."""
         try:
             self.host.store.use_newest_format()
         except StorageError as error:

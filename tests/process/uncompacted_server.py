@@ -14,10 +14,10 @@ make_options = rocks_store.tuned
 
 
 def without_compactions(*arguments, **settings):
-    common, history = make_options(*arguments, **settings)
+    common, history, index_log = make_options(*arguments, **settings)
     common.set_disable_auto_compactions(True)
     history.set_disable_auto_compactions(True)
-    return common, history
+    return common, history, index_log
 
 
 rocks_store.tuned = without_compactions

@@ -47,7 +47,7 @@ def main() -> None:
             each.fill(cluster.nodes)
         for round_, row, name in product(range(1, options.rounds + 1), ROWS, keyspaces):
             samples.append(keyspaces[name].measure(name, row, round_, cluster.nodes))
-            progress(f"round {round_}, {name}:{describe(samples[-1])}")
+            progress(f"round {round_}:{describe(samples[-1])}")
     results = Results(samples)
     print(table(HEADS, [figures(results, row.name, name) for row in ROWS for name in keyspaces]))
 

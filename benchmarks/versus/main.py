@@ -1,8 +1,9 @@
 """Compares Ostraka with etcd on this machine, with equal numbers of nodes and etcd's Go client. See `run.py --help`.
 
-One cluster runs at a time. Each round measures etcd, and then Ostraka. If this Python has the compiled build, the round
-also measures the uncompiled Ostraka of .venv. Each cluster is new, with every key written once before the first row.
-All sync their logs to a real disk, and the report counts the syncs. A row is void if one reply failed.
+Each round starts a new cluster of each system, and writes every key once. If this Python has the compiled build, the
+uncompiled Ostraka of .venv is a third system. A row is measured on one cluster directly after the other, while the
+others are idle. So changes of the machine's speed affect all alike. All clusters sync their logs to a real disk, and
+the report counts the syncs. A row is void if one reply failed.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import asdict, replace
 from itertools import product
 from pathlib import Path
@@ -52,12 +54,12 @@ LARGE_QUOTA = "--quota-backend-bytes", str(32 << 30)
 """By default, etcd refuses puts when it has 2 GiB of data."""
 
 LEGEND = """\
-{} nodes; closed loop, {}-byte values, {:,} keys; N callers (the row's number) over {} connections,
-spread over the nodes, the leader first. Medians over the rounds, (lowest..highest). CPU and RSS are those of all nodes
-together; a follower's CPU is the mean of theirs; the client's is the load program's. WAL syncs and table commits are
-the nodes' own counts over all rounds, leader first; one of etcd's table commits makes two fdatasync calls. Rows with
-`tls`: clients and nodes use TLS. `users`: clients log in, and their user may only use these keys. `sharded`: a sharded
-keyspace with two data groups, beside etcd's only keyspace."""
+{} nodes; closed loop, {}-byte values, {:,} keys; N callers (the row's number) over {} connections, spread over the
+nodes, the leader first. Medians over the rounds, (lowest..highest); a ratio is the median of the rounds' ratios. CPU
+and RSS are those of all nodes together; a follower's CPU is the mean of theirs; the client's is the load program's.
+WAL syncs and table commits are the nodes' own counts over all rounds, leader first; one of etcd's table commits
+makes two fdatasync calls. Rows with `tls`: clients and nodes use TLS. `users`: clients log in, and their user may
+only use these keys. `sharded`: a sharded keyspace with two data groups, beside etcd's only keyspace."""
 
 
 def main() -> int:
@@ -102,9 +104,9 @@ def main() -> int:
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=positive_int, default=3, help="how often each system runs all rows (3)")
-    parser.add_argument("--seconds", type=positive, default=5.0, help="measured time of a row (5)")
-    parser.add_argument("--warmup", type=positive, default=1.0, help="seconds of load before it (1)")
+    parser.add_argument("--rounds", type=positive_int, default=5, help="how often each system runs all rows (5)")
+    parser.add_argument("--seconds", type=positive, default=3.0, help="measured time of a row (3)")
+    parser.add_argument("--warmup", type=positive, default=0.5, help="seconds of load before it (0.5)")
     parser.add_argument("--rows", type=parse_rows, default=ROWS, help="such as put-1,txn-64: what N callers do")
     parser.add_argument("--members", type=positive_int, default=3, help="nodes of each system (3)")
     parser.add_argument("--value", type=positive_int, default=VALUE_BYTES, help=f"bytes in a value ({VALUE_BYTES})")
@@ -216,31 +218,34 @@ def commit() -> str:
 def measure_all(
     options: argparse.Namespace, systems: Sequence[System], driver: Driver, directory: Path, checks: list[str]
 ) -> Iterator[Sample]:
-    """All rows of each system in alternating rounds. Two clusters never run at the same time."""
+    """Measure each row on all systems in turn. The order of the systems is reversed in every second round."""
     settings = dict.fromkeys(row.setting for row in options.rows)
-    for round_, system, setting in product(range(1, options.rounds + 1), systems, settings):
-        what = f"{system.name} {system.version}{setting and f' with {setting}'}"
-        progress(f"round {round_} of {options.rounds}: starting {what}")
-        with Cluster(with_setting(system, setting), directory, options.members) as cluster:
-            ready = prepare(cluster, setting, driver)
-            ready.fill(cluster.nodes)
-            replace(ready, seconds=FIRST_LOAD_SECONDS).measure(system.name, FIRST_LOAD, round_, cluster.nodes)
-            if round_ == 1 and setting == options.rows[0].setting:
-                checks.append(verify_syncs(ready, cluster))
-                progress(checks[-1])
-            for row in options.rows:
+    for round_, setting in product(range(1, options.rounds + 1), settings):
+        progress(f"round {round_} of {options.rounds}: starting the clusters{setting and f' with {setting}'}")
+        with ExitStack() as stack:
+            running = []
+            for system in systems if round_ % 2 else reversed(systems):
+                cluster = stack.enter_context(Cluster(with_setting(system, setting), directory, options.members))
+                ready = prepare(cluster, setting, driver)
+                ready.fill(cluster.nodes)
+                replace(ready, seconds=FIRST_LOAD_SECONDS).measure(system.name, FIRST_LOAD, round_, cluster.nodes)
+                if round_ == 1 and setting == options.rows[0].setting:
+                    checks.append(verify_syncs(ready, cluster))
+                    progress(checks[-1])
+                running.append((cluster, ready))
+            for row, (cluster, ready) in product(options.rows, running):
                 if row.setting == setting:
-                    yield ready.measure(system.name, row, round_, cluster.nodes)
+                    yield ready.measure(cluster.system.name, row, round_, cluster.nodes)
                     cluster.check()
 
 
 def describe(sample: Sample) -> str:
     if sample.load is None or sample.void:
-        return f"  {sample.row}: VOID: {sample.void}"
+        return f"  {sample.row}, {sample.system}: VOID: {sample.void}"
     load = sample.load
     return (
-        f"  {sample.row}: {sample.rate:,.0f}/s, p50 {load.p50_us / 1000:.1f} ms, p99 {load.p99_us / 1000:.1f} ms,"
-        f" {sample.cpu:.0f} µs of CPU an operation"
+        f"  {sample.row}, {sample.system}: {sample.rate:,.0f}/s, p50 {load.p50_us / 1000:.1f} ms,"
+        f" p99 {load.p99_us / 1000:.1f} ms, {sample.cpu:.0f} µs of CPU an operation"
     )
 
 

@@ -154,6 +154,14 @@ class Spread:
         return f"{text} ({self.low:,.{digits}f}..{self.high:,.{digits}f})"
 
 
+def rate(sample: Sample) -> float:
+    return sample.rate
+
+
+def cpu(sample: Sample) -> float:
+    return sample.cpu
+
+
 class Results:
     """All samples, by row and system."""
 
@@ -170,17 +178,15 @@ class Results:
             return None
         return Spread.of(value(sample) for sample in samples)
 
-    def ratio(self, row: str, system: str = OSTRAKA, other: str = ETCD) -> Spread | None:
-        """The rate of one system divided by another's: the ratio of the medians, and the extremes of the rounds."""
-        ours, theirs = (self.spread(each, row, rate) for each in (system, other))
-        if ours is None or theirs is None:
+    def ratio(
+        self, row: str, system: str = OSTRAKA, other: str = ETCD, value: Callable[[Sample], float] = rate
+    ) -> Spread | None:
+        """One system's value divided by another's in the same round. None if there is no such round, or one is void."""
+        ours, theirs = ({sample.round: sample for sample in self.of(each, row)} for each in (system, other))
+        rounds = ours.keys() & theirs.keys()
+        if not rounds or any(sample.void for sample in (*ours.values(), *theirs.values())):
             return None
-        rates = {(sample.system, sample.round): sample.rate for sample in self.samples if sample.row == row}
-        rounds = {round_ for name, round_ in rates if name == system and (other, round_) in rates}
-        if not rounds:
-            return None
-        of_rounds = Spread.of(rates[system, round_] / rates[other, round_] for round_ in rounds)
-        return Spread(ours.middle / theirs.middle, of_rounds.low, of_rounds.high)
+        return Spread.of(value(ours[round_]) / value(theirs[round_]) for round_ in rounds)
 
     def cell(self, system: str, row: str, value: Callable[[Sample], float], digits: int) -> str:
         found = self.spread(system, row, value)
@@ -194,14 +200,6 @@ class Results:
 
     def void_reasons(self) -> list[str]:
         return [f"{s.row}, {s.system}, round {s.round}: VOID: {s.void}" for s in self.samples if s.void]
-
-
-def rate(sample: Sample) -> float:
-    return sample.rate
-
-
-def cpu(sample: Sample) -> float:
-    return sample.cpu
 
 
 def milliseconds(percentile: str) -> Callable[[Sample], float]:
@@ -223,9 +221,9 @@ def comparison_table(results: Results, rows: Sequence[Row]) -> str:
 
 
 def times(results: Results, row: Row, value: Callable[[Sample], float], one: str, other: str) -> str:
-    """The median of one system's values, divided by that of the other system."""
-    first, second = (results.spread(system, row.name, value) for system in (one, other))
-    return UNKNOWN if first is None or second is None else f"{first.middle / second.middle:.1f}"
+    """The median of the rounds' ratios, as text."""
+    ratio = results.ratio(row.name, one, other, value)
+    return UNKNOWN if ratio is None else f"{ratio.middle:.1f}"
 
 
 def speed_table(results: Results, rows: Sequence[Row]) -> str:

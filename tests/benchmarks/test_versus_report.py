@@ -52,7 +52,7 @@ def test_rates_are_medians_and_ratios_are_paired_by_round() -> None:
     ours = [sample(OSTRAKA, operations, round_) for round_, operations in enumerate((30_000, 24_000, 50_000), 1)]
     results = Results(etcd + ours)
     assert results.spread(ETCD, PUT.name, lambda each: each.rate) == Spread(2_400, 2_000, 10_000)
-    assert results.ratio(PUT.name) == Spread(2.5, 1.0, 3.0)
+    assert results.ratio(PUT.name) == Spread(2.0, 1.0, 3.0)
 
 
 def test_both_builds_are_compared_with_etcd() -> None:

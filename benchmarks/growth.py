@@ -7,6 +7,9 @@ So changes of the machine's speed affect both alike. The CPU time includes all w
 RocksDB's compactions. It excludes the warm-up rounds, and the time that a large table then needs to fill its index.
 
 The small cluster has three members, 10,000 keys and one watcher of another key.
+
+Processes that share cores evict each other's data from the CPU's caches, which makes all their work slower. So a cluster
+with many members is also compared with several small clusters under load at once, which have as many processes.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ import signal
 import time
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from filling import VALUES
 from versus.cluster import Cluster, healthy, launch, metrics_text
@@ -124,29 +128,41 @@ async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
     return loaded
 
 
-async def alternate(clusters: list[Loaded], rounds: int) -> None:
-    """Run the load on one cluster after the other. The order is reversed in every second round."""
+async def alternate(cases: list[list[Loaded]], rounds: int) -> None:
+    """Load one case after the other, and all clusters of a case at once. The order is reversed in every second round."""
     for number in range(rounds):
-        for each in reversed(clusters) if number % 2 else clusters:
-            await each.run_round()
+        for clusters in reversed(cases) if number % 2 else cases:
+            await asyncio.gather(*(each.run_round() for each in clusters))
+
+
+async def usage(clusters: list[Loaded]) -> tuple[int, int]:
+    """The sum of `Loaded.usage` of these clusters."""
+    found = [await each.usage() for each in clusters]
+    return sum(writes for writes, _ in found), sum(cpu for _, cpu in found)
 
 
 async def compare(large: Shape, rounds: int) -> None:
     print(describe_machine(bench_directory()), flush=True)
     driver = Driver(build(bench_directory()), ROUND_SECONDS, warmup=0.1)
+    small = Shape()
+    shapes = [[large], [small]]
+    if (count := (large.members + 1) // (small.members + 1)) > 1:  # Each cluster has a load program, too.
+        shapes.append([small] * count)
     async with AsyncExitStack() as stack:
-        clusters = [await start(shape, driver, stack) for shape in (large, Shape())]
-        for each in clusters:
+        cases = [[await start(shape, driver, stack) for shape in case] for case in shapes]
+        for each in chain(*cases):
             await each.warm_up()
-        before = [await each.usage() for each in clusters]
-        await alternate(clusters, rounds)
+        before = [await usage(clusters) for clusters in cases]
+        await alternate(cases, rounds)
         costs = []
-        for each, (first, began) in zip(clusters, before, strict=True):
-            last, ended = await each.usage()
-            costs.append((ended - began) / (last - first) / each.shape.members)
-            print(f"{each.shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {each.memory_mib()} MiB")
-        print(f"In the larger cluster, a put costs each member {costs[0] / costs[1]:.2f} times as much.", flush=True)
-        restarts = [f"{await clusters[0].restart_seconds():.1f} s" for _ in range(4)]
+        for clusters, (first, began) in zip(cases, before, strict=True):
+            last, ended = await usage(clusters)
+            shape, memory = clusters[0].shape, clusters[0].memory_mib()
+            costs.append((ended - began) / (last - first) / shape.members)
+            print(f"{len(clusters)} x {shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {memory} MiB")
+            if len(costs) > 1:
+                print(f"In the larger cluster, a put costs each member {costs[0] / costs[-1]:.2f} times as much.")
+        restarts = [f"{await cases[0][0].restart_seconds():.1f} s" for _ in range(4)]
         print("After SIGKILL, a restarted member of the larger cluster is healthy in", ", ".join(restarts))
 
 

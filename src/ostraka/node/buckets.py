@@ -19,7 +19,6 @@ import msgspec
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
-from ostraka.buckets.replica import BucketReplica, BucketStatus
 from ostraka.buckets.requests import Answer, Ask, BucketReply, BucketRequest, Configure, Session
 from ostraka.buckets.ring_changes import completed, followed, leave
 from ostraka.database.buckets import size_error
@@ -46,6 +45,7 @@ from ostraka.node.rejections import stopped_error
 from ostraka.node.state_location import Descriptor, record_decoder
 
 if TYPE_CHECKING:
+    from ostraka.buckets.replica import BucketStatus
     from ostraka.node.group import Group
     from ostraka.node.host import Host
 
@@ -73,6 +73,8 @@ class BucketDriver(Driver):
 
     def __init__(self, host: Host, wall_clock: Callable[[], int]) -> None:
         """Restore the replica from the table and the log. Raises NewerFormat."""
+        from ostraka.buckets.replica import BucketReplica  # Members without buckets save the memory of its modules.
+
         super().__init__(host, BUCKETS, host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES))
         decode = record_decoder(BUCKET_RECORDS)
         records: list[Any] = list(host.take_records(BUCKETS, decode))

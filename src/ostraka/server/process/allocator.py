@@ -21,3 +21,10 @@ def reuse_large_blocks() -> None:
     if set_parameter is not None:
         set_parameter(_MMAP_THRESHOLD, MAX_REUSED_BLOCK)
         set_parameter(_TRIM_THRESHOLD, MAX_UNUSED_BYTES)
+
+
+def release_unused_memory() -> None:
+    """Return all freed memory to the system now. This has no effect with C libraries other than glibc."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(0)

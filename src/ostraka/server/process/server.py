@@ -55,7 +55,7 @@ from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.process import bootstrap, disk_space
-from ostraka.server.process.allocator import reuse_large_blocks
+from ostraka.server.process.allocator import release_unused_memory, reuse_large_blocks
 from ostraka.server.process.auto_compaction import AutoCompaction
 from ostraka.server.process.backup_process import start_export
 from ostraka.server.process.config import ServerConfig, endpoint
@@ -593,6 +593,7 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
         config.data_dir,
     )
     tune_garbage_collector()
+    release_unused_memory()  # Loading the modules and reading the log have left some.
     try:
         reason = await server.run()
         if reason:  # Logged before `close`, which may hang on a broken disk.

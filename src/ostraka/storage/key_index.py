@@ -183,11 +183,13 @@ class KeyIndex:
             end = at + _VALUE + len(before)
         new = entry if len(entry) > _VALUE else b""
         if len(new) != end - at:  # The later entries of the bucket must move.
-            new += bytes(page[end:stop]).rstrip(b"\0")
+            used = page.rfind(_END, end, stop) + 1
+            new += bytes(page[end:used])
             if len(new) > stop - at:
                 self._pages[number] = _doubled(page)
                 return self._store(name, entry)
-            new, end = new.ljust(stop - at, b"\0"), stop
+            new = new.ljust(used - at, b"\0")
+            end = at + len(new)
         page[at:end] = new
         return before
 

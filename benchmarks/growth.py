@@ -8,8 +8,8 @@ RocksDB's compactions. It excludes the warm-up rounds, and the time that a large
 
 The small cluster has three members, 10,000 keys and one watcher of another key.
 
-Processes that share cores evict each other's data from the CPU's caches, which makes all their work slower. So a cluster
-with many members is also compared with several small clusters under load at once, which have as many processes.
+Processes that share cores evict each other's data from the CPU's caches, which makes all their work slower. So a
+cluster with many members is also compared with several small clusters that have as many processes, all under load.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
 
 
 async def alternate(cases: list[list[Loaded]], rounds: int) -> None:
-    """Load one case after the other, and all clusters of a case at once. The order is reversed in every second round."""
+    """Load one case after the other, and all clusters of a case at once. Every second round has the reverse order."""
     for number in range(rounds):
         for clusters in reversed(cases) if number % 2 else cases:
             await asyncio.gather(*(each.run_round() for each in clusters))

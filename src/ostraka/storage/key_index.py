@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from hashlib import blake2s
-from struct import Struct
+from mmap import MAP_PRIVATE, mmap
 from typing import Final
 
 import msgspec
@@ -36,11 +36,6 @@ MAX_CHANGES_PER_RECORD: Final = 2000
 _PAGE_OVERHEAD_BYTES: Final = 500  # The fixed cost of writing a row, expressed in bytes.
 _LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
-
-# Functions that read and write bytes in a page, one for each length. Slicing a bytearray takes twice as long.
-_READERS: Final = [Struct(f"{length}s").unpack_from for length in range(256)]
-_WRITERS: Final = [Struct(f"{length}s").pack_into for length in range(_VALUE + 256)]
-
 _END: Final = b"\1"
 
 _Page = tuple[int, list[memoryview]]
@@ -53,7 +48,7 @@ _decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
 class _Found:
     """An entry that a lookup has found, and its position in a page."""
 
-    def __init__(self, key: bytes, name: bytes, value: bytes, page: bytearray, at: int) -> None:
+    def __init__(self, key: bytes, name: bytes, value: bytes, page: mmap, at: int) -> None:
         self.key: Final = key
         self.name: Final = name  # The hash of the key.
         self.value: Final = value
@@ -84,7 +79,7 @@ class KeyIndex:
         name = self._hash(key)
         page = self._pages[self._page_of(name)]
         start = _bucket_start(len(page), name)
-        at = page.find(name, start, start + BUCKET_BYTES)
+        at = _find(page, name, start)
         if at < 0:
             self._found = None
             return None
@@ -101,7 +96,7 @@ class KeyIndex:
             return None
         entry = found.name + _LENGTHS[len(value)] + value
         if len(value) == len(found.value):
-            _WRITERS[len(entry)](found.page, found.at, entry)
+            found.page[found.at : found.at + len(entry)] = entry
         else:
             self._store(found.name, entry)
         self._changes.append(entry)
@@ -174,7 +169,7 @@ class KeyIndex:
         page = self._pages[number]
         start = _bucket_start(len(page), name)
         stop = start + BUCKET_BYTES
-        at = page.find(name, start, stop)
+        at = _find(page, name, start)
         if at < 0:
             at = end = page.rfind(_END, start, stop)
             before = None
@@ -184,7 +179,7 @@ class KeyIndex:
         new = entry if len(entry) > _VALUE else b""
         if len(new) != end - at:  # The later entries of the bucket must move.
             used = page.rfind(_END, end, stop) + 1
-            new += bytes(page[end:used])
+            new += page[end:used]
             if len(new) > stop - at:
                 self._pages[number] = _doubled(page)
                 return self._store(name, entry)
@@ -208,24 +203,34 @@ def _bucket_start(page_bytes: int, name: bytes) -> int:
     return (name[2] << 16 | name[3] << 8 | name[4]) * BUCKET_BYTES % page_bytes
 
 
-def _value_at(page: bytearray, at: int) -> bytes:
+def _find(page: mmap, name: bytes, bucket: int) -> int:
+    """The offset of the entry with this hash in the bucket at this offset, or -1."""
+    # No hash reaches a bucket's last byte. It must be left out: Python before 3.11.5 reads one byte after the range.
+    return page.find(name, bucket, bucket + BUCKET_BYTES - 1)
+
+
+def _value_at(page: mmap, at: int) -> bytes:
     """The value of the entry at this offset."""
-    value: bytes = _READERS[page[at + HASH_BYTES]](page, at + _VALUE)[0]
-    return value
+    return page[at + _VALUE : at + _VALUE + page[at + HASH_BYTES]]
 
 
-def _new_page(buckets: list[bytes]) -> bytearray:
-    """A page whose buckets have these entries."""
-    return bytearray().join([(entries + _END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])
+def _new_page(buckets: list[bytes]) -> mmap:
+    """A page whose buckets have these entries.
+
+    It is not in the heap. There, doubled pages would leave thousands of holes, which slow down every later `malloc`.
+    """
+    page = mmap(-1, len(buckets) * BUCKET_BYTES, MAP_PRIVATE)
+    page[:] = b"".join([(entries + _END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])
+    return page
 
 
-def _buckets_of(page: bytearray) -> list[memoryview]:
+def _buckets_of(page: mmap) -> list[memoryview]:
     """The entries of each bucket of this page."""
     data = memoryview(page)
     return [data[at : page.rfind(_END, at, at + BUCKET_BYTES)] for at in range(0, len(page), BUCKET_BYTES)]
 
 
-def _doubled(page: bytearray) -> bytearray:
+def _doubled(page: mmap) -> mmap:
     """A page with the same entries in twice as many buckets."""
     buckets, size = _buckets_of(page), 2 * len(page)
     parts: list[list[bytes]] = [[] for _ in range(2 * len(buckets))]

@@ -473,10 +473,10 @@ class ServerConnection(Connection[ServerCall]):
             self.emit(ping_acks)
 
     def take(self) -> bytes:
-        output = super().take()
-        if self.ping_acks and len(output) >= LARGE_OUTPUT_BYTES:
-            output, self.ping_acks = self.ping_acks + output, b""
-        return output
+        if self.ping_acks and sum(map(len, self.out)) >= LARGE_OUTPUT_BYTES:
+            self.out.insert(0, self.ping_acks)
+            self.ping_acks = b""
+        return super().take()
 
     def response_headers(self) -> bytes:
         """The headers of a successful response. They must be sent at once, because they use the dynamic table."""

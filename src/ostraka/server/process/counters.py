@@ -51,11 +51,11 @@ class Activity:
                     tally.on_end = partial(self._call_ended, self.call_durations[path])
 
     def _count_changes(self, entry: Entry, outcome: Outcome) -> None:
-        changes = outcome.changes
-        if changes:
-            deletes = sum([change.new is None for change in changes])
-            self.deletes += deletes
-            self.puts += len(changes) - deletes
+        for change in outcome.changes:
+            if change.new is None:
+                self.deletes += 1
+            else:
+                self.puts += 1
 
     def _call_ended(self, durations: Histogram, call: Call) -> None:
         if isinstance(call, ServerCall):

@@ -65,6 +65,8 @@ ROOT: Final = "root"
 ROOT_PERMISSION: Final = Permission(b"", OPEN_END, PermissionKind.READWRITE)
 """The permission that etcd shows for the role `root`."""
 
+_NO_KEYS: Final = KeyRanges([])
+_ALL_KEYS: Final = KeyRanges([ROOT_PERMISSION])
 _STATE_KEY: Final = b"ua"
 _encode: Final = msgspec.msgpack.Encoder().encode
 # Compiled code reads a constant of its own module much faster than an imported name, or a member of an enum.
@@ -88,8 +90,8 @@ class AuthState:
         self.covers_keyspaces = False  # True if all members know permissions for sharded keyspaces.
         self._users = {user.name: user for user in (_decode_user(row) for _, row in table.scan(b"uu", b"uv"))}
         self._roles = {role.name: role for role in (_decode_role(row) for _, row in table.scan(b"ur", b"us"))}
-        # The keys that a user may read or write in a keyspace.
-        self._granted: dict[tuple[str, PermissionKind, str], KeyRanges] = {}
+        self._readable: dict[str | tuple[str, str], KeyRanges] = {}  # This and the next are caches of `_keys_of`.
+        self._writable: dict[str | tuple[str, str], KeyRanges] = {}
         self.tokens = Tokens(table)
 
     @property
@@ -148,12 +150,8 @@ class AuthState:
 
     def readable_parts(self, caller: Caller, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
         """The parts of a range, given as in `Range`, that a user may read."""
-        user = self._users.get(caller.user)
-        if user is None:
-            return []
-        if ROOT in user.roles:
-            return [(key, range_end)]
-        return self._keys_of(user, _READ).within(key, range_end)
+        readable = self._keys_of(caller.user, _READ)
+        return [(key, range_end)] if readable is _ALL_KEYS else readable.within(key, range_end)
 
     def write_error(self, caller: Caller, key: bytes, range_end: bytes = b"", keyspace: str = "") -> Failure | None:
         """Require the permission to write all keys in a range, given as in `Range`."""
@@ -204,12 +202,12 @@ class AuthState:
     ) -> Failure | None:
         if not self.enabled:
             return None
-        if not caller.revision:
+        revision = caller.revision
+        if not revision:
             return error_messages.USER_EMPTY
-        if caller.revision < self.revision:
+        if revision < self.revision:
             return error_messages.AUTH_OLD_REVISION
-        user = self._users.get(caller.user)
-        if user is not None and (ROOT in user.roles or self._keys_of(user, kind, keyspace).has(key, range_end)):
+        if self._keys_of(caller.user, kind, keyspace).has(key, range_end):
             return None
         return error_messages.PERMISSION_DENIED
 
@@ -238,17 +236,24 @@ class AuthState:
         while key is not None:
             if error := self._key_error(caller, kind, key):
                 return error
-            end = self._keys_of(self._users[caller.user], kind).end_after(key)
+            end = self._keys_of(caller.user, kind).end_after(key)
             key = None if end is None else next_attached_key(self._table.table, lease, end)
         return None
 
-    def _keys_of(self, user: User, kind: PermissionKind, keyspace: str = "") -> KeyRanges:
-        """The keys of a keyspace that a user may read (or write) by the permissions of all its roles."""
-        known = self._granted.get((user.name, kind, keyspace))
+    def _keys_of(self, name: str, kind: PermissionKind, keyspace: str = "") -> KeyRanges:
+        """The keys of a keyspace that the user with this name may read (or write), by all its roles."""
+        cache = self._writable if kind is _WRITE else self._readable
+        cached_as = (name, keyspace) if keyspace else name  # The frequent case needs no tuple.
+        known = cache.get(cached_as)
         if known is None:
+            user = self._users.get(name)
+            if user is None:
+                return _NO_KEYS
+            if ROOT in user.roles:
+                return _ALL_KEYS
             permissions = [each for role in self._roles_of(user) for each in role.permissions_in(keyspace)]
             known = KeyRanges(each for each in permissions if each.kind in (kind, PermissionKind.READWRITE))
-            self._granted[user.name, kind, keyspace] = known
+            cache[cached_as] = known
         return known
 
     def _roles_of(self, user: User) -> list[Role]:
@@ -425,7 +430,7 @@ class AuthState:
     def _changed(self) -> None:
         """Raise the auth revision after a change of users or roles."""
         self.revision += 1
-        self._granted.clear()
+        self._readable, self._writable = {}, {}
         self._save_state()
 
     def _save_state(self) -> None:

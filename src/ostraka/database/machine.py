@@ -116,6 +116,7 @@ _REPLY_OF_ANOTHER_USER: Final = encode(error_messages.REPLY_OF_ANOTHER_USER)
 # Compiled code reads a constant of its own module much faster than an imported name.
 _decode_command: Final = decode_command
 _encode: Final = encode
+_Caller: Final = Caller
 _Change: Final = Change
 _PutDone: Final = PutDone
 
@@ -485,8 +486,8 @@ class Database:
         )
 
     def _execute_for_user(self, command: ForUser) -> Reply:
-        self._user = command.user
-        return self._execute_for(Caller(command.user, command.auth_revision), command.command)
+        self._user = user = command.user
+        return self._execute_for(_Caller(user, command.auth_revision), command.command)
 
     def _execute_for_server(self, command: ForServer) -> Reply:
         return self._client_commands[type(command.command)](command.command)

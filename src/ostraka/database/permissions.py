@@ -41,12 +41,11 @@ class KeyRanges:
 
     def has(self, key: bytes, range_end: bytes = b"") -> bool:
         """True if all keys of this range belong to the set."""
-        start, end = bounds(key, range_end)
-        position = bisect_right(self._starts, start) - 1
+        position = bisect_right(self._starts, key) - 1
         if position < 0:
             return False
         last = self._ends[position]
-        return last is None or (end is not None and end <= last)
+        return last is None or (key < last and range_end != OPEN_END and range_end <= last)
 
     def end_after(self, key: bytes) -> bytes | None:
         """The end of the disjoint range that contains this key of the set; None if it has no end."""

@@ -11,7 +11,7 @@ from ostraka.database.commands import Permission
 from ostraka.model.ids import ClusterTime, Index
 
 
-class Caller(msgspec.Struct, frozen=True, array_like=True):
+class Caller(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The user of a call. `revision`: the auth revision when the user was identified; 0: the call has no user."""
 
     user: str = ""

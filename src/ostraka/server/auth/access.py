@@ -33,6 +33,7 @@ from ostraka.database.commands import (
 from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.database.users import NOBODY, Caller, ReadAuth
 from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Answer, Group
@@ -48,6 +49,9 @@ if TYPE_CHECKING:
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 
+CALLER_CACHE_TIME: Final[Duration] = MILLISECOND
+"""Maximum time for which further calls with the same token reuse its check. Each change of the state ends this time."""
+
 
 class AccessControl:
     """Identifies the callers of one member, and checks their permissions."""
@@ -61,6 +65,9 @@ class AccessControl:
         self._host: Final = host
         self._group: Final = group
         self._version = self._present_version()  # The one that `on_change` has seen.
+        self._last_text = ""  # The metadata with the last token that was checked.
+        self._last_caller: Caller | None = None  # The result of that check.
+        self._last_caller_until: Instant = 0  # The end of `CALLER_CACHE_TIME` for this result.
         group.observers.append(self._applied)
         group.on_installed.append(self._installed)
 
@@ -69,12 +76,20 @@ class AccessControl:
     def identify(self, call: ServerCall) -> Caller | Refusal:
         """The caller of this call. `NOBODY` if the call has neither a token nor a certificate."""
         metadata = call.head.metadata
-        text = metadata.get("token", metadata.get("authorization"))
+        text = metadata["token"] if "token" in metadata else metadata.get("authorization")
         if text is not None:
-            token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
-            return self.tokens.caller(token, self.state) or INVALID_TOKEN
+            return self._caller_of_token(text) or INVALID_TOKEN
         name = call.client_name
         return Caller(name, self.state.revision) if name else NOBODY
+
+    def _caller_of_token(self, text: str) -> Caller | None:
+        """The caller with this value of the metadata. None if its token is invalid."""
+        now = self._host.clock.now()
+        if text != self._last_text or now >= self._last_caller_until:
+            token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
+            self._last_caller = self.tokens.caller(token, self.state)
+            self._last_text, self._last_caller_until = text, now + CALLER_CACHE_TIME
+        return self._last_caller
 
     def identify_for_long(self, call: ServerCall) -> Caller | Refusal:
         """The caller of a long call: a watch, or the wait for a lock.
@@ -194,10 +209,12 @@ class AccessControl:
     # Changes of the state.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        self._last_caller_until = 0
         if self._present_version() != self._version:
             self._changed()
 
     def _installed(self) -> None:
+        self._last_caller_until = 0
         try:
             self.state = self._group.query(ReadAuth())
         except StorageError as failure:

@@ -9,7 +9,7 @@ RocksDB's compactions. It excludes the warm-up rounds, and the time that a large
 The small cluster has three members, 10,000 keys and one watcher of another key.
 
 Processes that share cores evict each other's data from the CPU's caches, which makes all their work slower. So a
-cluster with many members is also compared with several small clusters that have as many processes, all under load.
+cluster with many members is also compared with several small clusters that have as many processes, and 64 callers each.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from filling import VALUES
 from versus.cluster import Cluster, healthy, launch, metrics_text
 from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, build
 from versus.main import FIRST_LOAD, bench_directory, find_ostraka, positive_int, stop_on_signal
-from versus.usage import cpu_us, describe_machine, memory_kib
+from versus.usage import await_idle, cpu_us, describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Put
 from ostraka.storage.rocks_store import MISSES_BEFORE_INDEX
@@ -34,7 +34,6 @@ from ostraka.storage.rocks_store import MISSES_BEFORE_INDEX
 SIZES = {"keys": 10_000_000, "watchers": 1000, "members": 7}
 ROUND_SECONDS = 3.0
 WARMUP_PUTS = 3 * MISSES_BEFORE_INDEX
-MAX_IDLE_CPU_US = 50_000  # CPU time of an idle member in a second.
 PUTS_PER_TRANSACTION = 100
 FILLING_CALLERS = 8
 
@@ -88,10 +87,7 @@ class Loaded:
 
     async def await_idle(self) -> None:
         """Wait until the members have applied all puts, filled their indexes, and finished their compactions."""
-        before, now = 0, (await self.usage())[1]
-        while now - before >= MAX_IDLE_CPU_US * self.shape.members:
-            await asyncio.sleep(1)
-            before, now = now, (await self.usage())[1]
+        await asyncio.to_thread(await_idle, self._nodes, 1.0)
 
     async def usage(self) -> tuple[int, int]:
         """The number of writes so far, and the CPU time of all members in µs."""
@@ -161,7 +157,9 @@ async def compare(large: Shape, rounds: int) -> None:
             costs.append((ended - began) / (last - first) / shape.members)
             print(f"{len(clusters)} x {shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {memory} MiB")
             if len(costs) > 1:
-                print(f"In the larger cluster, a put costs each member {costs[0] / costs[-1]:.2f} times as much.")
+                print(
+                    f"    The larger cluster needs {costs[0] / costs[-1]:.2f} times this CPU time per member and put."
+                )
         restarts = [f"{await cases[0][0].restart_seconds():.1f} s" for _ in range(4)]
         print("After SIGKILL, a restarted member of the larger cluster is healthy in", ", ".join(restarts))
 

@@ -1,9 +1,9 @@
 """Compares Ostraka with etcd on this machine, with equal numbers of nodes and etcd's Go client. See `run.py --help`.
 
 Each round starts a new cluster of each system, and writes every key once. If this Python has the compiled build, the
-uncompiled Ostraka of .venv is a third system. A row is measured on one cluster directly after the other, while the
-others are idle. So changes of the machine's speed affect all alike. All clusters sync their logs to a real disk, and
-the report counts the syncs. A row is void if one reply failed.
+uncompiled Ostraka of .venv is a third system. Each row is measured on all clusters in turn, so changes of the
+machine's speed affect all alike. A measurement begins when the previous cluster is idle again. All clusters sync their
+logs to a real disk, and the report counts the syncs. A row is void if one reply failed.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from versus.report import (
 )
 from versus.settings import prepare, with_setting
 from versus.synccheck import verify_syncs
-from versus.usage import IN_MEMORY, Machine, describe_machine, file_system
+from versus.usage import IN_MEMORY, Machine, await_idle, describe_machine, file_system
 
 REPOSITORY = Path(__file__).resolve().parent.parent.parent
 
@@ -49,6 +49,8 @@ FIRST_LOAD = Row("first load", "put", 64)
 FIRST_LOAD_SECONDS = 5.0
 """A new cluster needs more CPU time at first, because its memory and its log are still growing. So this load is not
 part of the results."""
+
+IDLE_CHECK_SECONDS = 0.2
 
 LARGE_QUOTA = "--quota-backend-bytes", str(32 << 30)
 """By default, etcd refuses puts when it has 2 GiB of data."""
@@ -232,11 +234,13 @@ def measure_all(
                 if round_ == 1 and setting == options.rows[0].setting:
                     checks.append(verify_syncs(ready, cluster))
                     progress(checks[-1])
+                await_idle(cluster.nodes, IDLE_CHECK_SECONDS)
                 running.append((cluster, ready))
             for row, (cluster, ready) in product(options.rows, running):
                 if row.setting == setting:
                     yield ready.measure(cluster.system.name, row, round_, cluster.nodes)
                     cluster.check()
+                    await_idle(cluster.nodes, IDLE_CHECK_SECONDS)
 
 
 def describe(sample: Sample) -> str:

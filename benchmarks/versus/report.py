@@ -181,7 +181,7 @@ class Results:
     def ratio(
         self, row: str, system: str = OSTRAKA, other: str = ETCD, value: Callable[[Sample], float] = rate
     ) -> Spread | None:
-        """One system's value divided by another's in the same round. None if there is no such round, or one is void."""
+        """The ratios of two systems' values, one for each round. None if they share no round, or a sample is void."""
         ours, theirs = ({sample.round: sample for sample in self.of(each, row)} for each in (system, other))
         rounds = ours.keys() & theirs.keys()
         if not rounds or any(sample.void for sample in (*ours.values(), *theirs.values())):

@@ -12,9 +12,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from versus.cluster import Node, metrics_text
+from versus.cluster import ClusterFailed, Node, metrics_text
 
 # File systems in memory. Syncs cost nothing there, because all data are lost at power-off.
+MAX_IDLE_CPU_US = 50_000  # CPU time of an idle node in a second.
+IDLE_WITHIN = 3600.0  # Seconds. Filling the index of a large table takes minutes.
 IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
 TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
 
@@ -83,6 +85,17 @@ def _cpu_us(stat: Path) -> int:
     # The name in brackets may contain spaces. The fields after it are numbers; utime and stime are fields 14 and 15.
     fields = stat.read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * TICK_US
+
+
+def await_idle(nodes: Sequence[Node], seconds: float) -> None:
+    """Wait until the nodes use almost no CPU time for this many seconds. Raises ClusterFailed after an hour."""
+    give_up = time.monotonic() + IDLE_WITHIN
+    while time.monotonic() < give_up:
+        before = sum(cpu_us(node.process.pid) for node in nodes)
+        time.sleep(seconds)
+        if sum(cpu_us(node.process.pid) for node in nodes) - before < MAX_IDLE_CPU_US * seconds * len(nodes):
+            return
+    raise ClusterFailed(f"the nodes were still busy {IDLE_WITHIN:.0f} s after their load had ended")
 
 
 def memory_kib(pid: int) -> tuple[int, int]:

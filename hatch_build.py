@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import shutil
+import subprocess
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
@@ -16,12 +17,14 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 NOT_NEEDED = ("checkers", "client", "embed", "judges", "workloads")
 """Packages that no compiled module uses. Without them, mypyc reads the types in two thirds of the time."""
 
-FLAGS = ("-w", "-fno-stack-protector", "-fvisibility=hidden", "-fno-plt", "-fcrossjumping")
+FLAGS = ("-w", "-fno-stack-protector", "-fvisibility=hidden", "-fno-plt")
 """Options for the C compiler. Generated code needs no warnings, and no checks for writes beyond an array.
 
 No other library calls the functions of the generated code. Hiding them makes compiling take a tenth less time.
-Merging equal code for errors (`-fcrossjumping`) makes the library 8 % smaller, which saves memory.
 """
+
+GCC_FLAGS = ("-fcrossjumping",)
+"""Options that only gcc knows. Merging equal code for errors makes the library 8 % smaller, which saves memory."""
 
 
 class Compiled(BuildHookInterface):
@@ -38,19 +41,21 @@ class Compiled(BuildHookInterface):
 
             def build_extensions(self) -> None:
                 alone = self.compiler.compile
+                version = subprocess.check_output([*self.compiler.compiler_so, "--version"])
+                flags = [*FLAGS, *(GCC_FLAGS if b"Free Software Foundation" in version else ())]
                 library = self.extensions[0]  # All compiled modules. Each other library only loads one of them from it.
                 self.compiler.include_dirs += library.include_dirs
 
                 # All files use the same declarations. gcc reads a precompiled header much faster.
                 header = str(next(Path("build").glob("__native_internal_*.h")))
                 copy = shutil.copy(header, "build/header.c")
-                as_header = [*FLAGS, "-x", "c-header"]
+                as_header = [*flags, "-x", "c-header"]
                 made = alone([copy], extra_preargs=as_header, extra_postargs=library.extra_compile_args)
                 shutil.move(made[0], f"{header}.gch")
 
                 def together(sources: Sequence[str], **options: Any) -> list[str]:
                     def compile_file(source: str) -> list[str]:
-                        return alone([source], **options, extra_preargs=[*FLAGS, "-include", header])
+                        return alone([source], **options, extra_preargs=[*flags, "-include", header])
 
                     with ThreadPoolExecutor(os.cpu_count()) as pool:  # Large files first, so that no core waits long.
                         made = pool.map(compile_file, sorted(sources, key=os.path.getsize, reverse=True))

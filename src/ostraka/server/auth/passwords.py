@@ -19,6 +19,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, Final
 
+import bcrypt
 import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
@@ -98,8 +99,8 @@ class Passwords:
 
     def hash(self, password: str, done: Callable[[bytes], None]) -> None:
         """Compute the bcrypt hash of a new password of at most `MAX_PASSWORD_BYTES`."""
-        salt = _bcrypt().gensalt(self.cost, b"2a")  # etcd's prefix.
-        self.run(partial(_bcrypt().hashpw, password.encode(), salt), done)
+        salt = bcrypt.gensalt(self.cost, b"2a")  # etcd's prefix.
+        self.run(partial(bcrypt.hashpw, password.encode(), salt), done)
 
     def check(
         self, user: str, stored: bytes | None, password: str, address: str, done: Callable[[bool | None], None]
@@ -160,19 +161,12 @@ class Passwords:
     def _hash_for_unknown_users(self) -> bytes:
         if not self._unknown_user:
             # A salt with the usual cost, and a hash that matches no known password.
-            self._unknown_user = _bcrypt().gensalt(self.cost, b"2a") + b"." * 31
+            self._unknown_user = bcrypt.gensalt(self.cost, b"2a") + b"." * 31
         return self._unknown_user
-
-
-def _bcrypt() -> Any:
-    """The library, which is loaded at its first use. So members without users save its memory."""
-    import bcrypt
-
-    return bcrypt
 
 
 def _is_correct(password: str, stored: bytes) -> bool:
     try:
-        return bool(_bcrypt().checkpw(password.encode()[:MAX_PASSWORD_BYTES], stored))
+        return bcrypt.checkpw(password.encode()[:MAX_PASSWORD_BYTES], stored)
     except ValueError:  # The stored hash is not one of bcrypt's: a client can store any text.
         return False

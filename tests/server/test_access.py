@@ -6,7 +6,15 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.database.commands import Failure, ReadStatus, TokenCreate, decode_reply, encode
+from ostraka.database.commands import (
+    Failure,
+    ForServer,
+    ReadStatus,
+    TokenCreate,
+    UserChangePassword,
+    decode_reply,
+    encode,
+)
 from ostraka.database.commands import Put as PutCommand
 from ostraka.database.tokens import token_digest
 from ostraka.errors import NotLeader
@@ -100,6 +108,16 @@ def test_a_call_needs_a_valid_token_and_the_permission(either):
         etcd.RangeRequest(key=b"a", range_end=b"d", count_only=True),
     ):
         assert refused(world, RANGE, ask, token=ann) == DENIED
+
+
+def test_a_token_that_was_just_checked_ends_with_its_password(world):
+    """No time passes here, so only the applied entry can end the reuse of the check."""
+    enable(world)
+    token, ask = log_in(world, "ann"), etcd.MemberListRequest()
+    assert refused(world, "/etcdserverpb.Cluster/MemberList", ask, token=token)[0] == 0
+    world.group.propose(Request(encode(ForServer(UserChangePassword("ann", b"hash")))), lambda reply, error: None)
+    world.settle()
+    assert refused(world, "/etcdserverpb.Cluster/MemberList", ask, token=token) == INVALID
 
 
 def test_a_certificate_names_the_caller_unless_there_is_a_token(either):

@@ -136,6 +136,18 @@ def test_json_web_tokens(world, tmp_path):
     assert outcome(world, RANGE, GET, token=log_in(world, "ann"))[0] == 0
 
 
+def test_a_json_web_token_ends_although_no_entry_is_applied(world, tmp_path, monkeypatch):
+    secret = tmp_path / "secret"
+    secret.write_bytes(b"s" * 64)
+    enable(world)
+    world.member.access.tokens = tokens = JwtTokens(JwtSettings("HS512", private_key=secret))
+    ann = log_in(world, "ann")
+    assert outcome(world, RANGE, GET, token=ann)[0] == 0
+    monkeypatch.setattr(tokens, "_now", lambda: float("inf"))
+    world.host.pass_time(SECOND // 1000)
+    assert outcome(world, RANGE, GET, token=ann)[0] == Status.UNAUTHENTICATED
+
+
 def test_calls_wait_until_a_new_cluster_has_users(world):
     """The members of a new cluster first agree on their command version, which takes a moment."""
     waiting = world.call(f"{AUTH}UserAdd", etcd.AuthUserAddRequest(name="ann", password="p"))

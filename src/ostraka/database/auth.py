@@ -90,7 +90,8 @@ class AuthState:
         self.covers_keyspaces = False  # True if all members know permissions for sharded keyspaces.
         self._users = {user.name: user for user in (_decode_user(row) for _, row in table.scan(b"uu", b"uv"))}
         self._roles = {role.name: role for role in (_decode_role(row) for _, row in table.scan(b"ur", b"us"))}
-        self._readable: dict[str | tuple[str, str], KeyRanges] = {}  # This and the next are caches of `_keys_of`.
+        # Caches of `_keys_of`, by the user's name, or by this name and the keyspace.
+        self._readable: dict[str | tuple[str, str], KeyRanges] = {}
         self._writable: dict[str | tuple[str, str], KeyRanges] = {}
         self.tokens = Tokens(table)
 
@@ -243,7 +244,7 @@ class AuthState:
     def _keys_of(self, name: str, kind: PermissionKind, keyspace: str = "") -> KeyRanges:
         """The keys of a keyspace that the user with this name may read (or write), by all its roles."""
         cache = self._writable if kind is _WRITE else self._readable
-        cached_as = (name, keyspace) if keyspace else name  # The frequent case needs no tuple.
+        cached_as = (name, keyspace) if keyspace else name  # The default keyspace needs no tuple, which is faster.
         known = cache.get(cached_as)
         if known is None:
             user = self._users.get(name)

@@ -73,7 +73,7 @@ class BucketDriver(Driver):
 
     def __init__(self, host: Host, wall_clock: Callable[[], int]) -> None:
         """Restore the replica from the table and the log. Raises NewerFormat."""
-        from ostraka.buckets.replica import BucketReplica  # Members without buckets save the memory of its modules.
+        from ostraka.buckets.replica import BucketReplica  # Imported here to save memory if there are no buckets.
 
         super().__init__(host, BUCKETS, host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES))
         decode = record_decoder(BUCKET_RECORDS)

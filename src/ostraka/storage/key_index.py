@@ -205,7 +205,7 @@ def _bucket_start(page_bytes: int, name: bytes) -> int:
 
 def _find(page: mmap, name: bytes, bucket: int) -> int:
     """The offset of the entry with this hash in the bucket at this offset, or -1."""
-    # No hash reaches a bucket's last byte. It must be left out: Python before 3.11.5 reads one byte after the range.
+    # Python before 3.11.5 reads one byte past the range, so skip the bucket's last byte. It is never part of a hash.
     return page.find(name, bucket, bucket + BUCKET_BYTES - 1)
 
 
@@ -217,7 +217,7 @@ def _value_at(page: mmap, at: int) -> bytes:
 def _new_page(buckets: list[bytes]) -> mmap:
     """A page whose buckets have these entries.
 
-    It is not in the heap. There, doubled pages would leave thousands of holes, which slow down every later `malloc`.
+    Each page is a memory mapping. In the heap, doubling would leave thousands of holes, which slow down `malloc`.
     """
     page = mmap(-1, len(buckets) * BUCKET_BYTES, MAP_PRIVATE)
     page[:] = b"".join([(entries + _END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])

@@ -50,7 +50,9 @@ if TYPE_CHECKING:
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 
 CALLER_CACHE_TIME: Final[Duration] = MILLISECOND
-"""Maximum time for which further calls with the same token reuse its check. Each change of the state ends this time."""
+"""Maximum time for which the result of a token's check is reused. An applied entry or a snapshot ends this time.
+
+So a JSON Web Token may be accepted this long after its end."""
 
 
 class AccessControl:
@@ -65,9 +67,9 @@ class AccessControl:
         self._host: Final = host
         self._group: Final = group
         self._version = self._present_version()  # The one that `on_change` has seen.
-        self._last_text = ""  # The metadata with the last token that was checked.
+        self._last_text = ""  # The metadata value with the last checked token.
         self._last_caller: Caller | None = None  # The result of that check.
-        self._last_caller_until: Instant = 0  # The end of `CALLER_CACHE_TIME` for this result.
+        self._last_caller_until: Instant = 0  # The time when this result expires.
         group.observers.append(self._applied)
         group.on_installed.append(self._installed)
 
@@ -83,7 +85,7 @@ class AccessControl:
         return Caller(name, self.state.revision) if name else NOBODY
 
     def _caller_of_token(self, text: str) -> Caller | None:
-        """The caller with this value of the metadata. None if its token is invalid."""
+        """The caller for this `token` or `authorization` value. None if the token is invalid."""
         now = self._host.clock.now()
         if text != self._last_text or now >= self._last_caller_until:
             token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.

@@ -593,7 +593,7 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
         config.data_dir,
     )
     tune_garbage_collector()
-    release_unused_memory()  # Loading the modules and reading the log have left some.
+    release_unused_memory()  # Imports and the replay of the log leave freed memory in the heap.
     try:
         reason = await server.run()
         if reason:  # Logged before `close`, which may hang on a broken disk.

@@ -14,9 +14,9 @@ from pathlib import Path
 
 from versus.cluster import ClusterFailed, Node, metrics_text
 
-# File systems in memory. Syncs cost nothing there, because all data are lost at power-off.
 MAX_IDLE_CPU_US = 50_000  # CPU time of an idle node in a second.
 IDLE_WITHIN = 3600.0  # Seconds. Filling the index of a large table takes minutes.
+# File systems in memory. Syncs cost nothing there, because all data are lost at power-off.
 IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
 TICK_US = 1_000_000 // os.sysconf("SC_CLK_TCK")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.raft import election
+from ostraka.consensus import disk_stall
 from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault
@@ -52,6 +52,6 @@ def test_the_other_members_serve() -> None:
 
 
 def test_a_leader_that_does_not_step_down_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(election, "DISK_STALL_TIMEOUTS", 1000)
+    monkeypatch.setattr(disk_stall, "DISK_STALL_TIMEOUTS", 1000)
     with pytest.raises(SeedFailed, match="still leads"):
         run(0)

@@ -15,7 +15,7 @@ from queue import SimpleQueue
 import pytest
 
 from ostraka.errors import DirectoryInUse
-from ostraka.storage.disk import QUICK, Done, ThreadDisk
+from ostraka.storage.disk import MAX_QUICK_BYTES, QUICK, Done, ThreadDisk
 from ostraka.storage.identity import Identity
 from ostraka.storage.log_directory import remember_log_directory
 from ostraka.storage.wal import Wal
@@ -116,6 +116,23 @@ def test_the_loop_syncs_itself_while_syncs_are_fast(
     assert [sync() for _ in range(138)] == [False] * 138
     assert sync()
     assert disk.read("a") == b"x" * 140
+    file.close()
+    disk.close()
+
+
+def test_the_thread_syncs_large_writes_even_on_a_quick_disk(
+    tmp_path: Path, loop: Loop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk = ThreadDisk(tmp_path, loop.posted.put, None, loop.posted.put)
+    file = disk.create("a")
+    disk.flush_dir("name")
+    by = list[threading.Thread]()
+    monkeypatch.setattr(os, "fdatasync", lambda fd: by.append(threading.current_thread()))
+    monkeypatch.setattr("ostraka.storage.disk._timed", lambda job: (job(), 0.0001))
+    for size in (MAX_QUICK_BYTES, MAX_QUICK_BYTES + 1, 1):
+        file.append(bytes(size))
+        assert loop.wait(lambda done: file.sync(done, "data")) is None
+    assert [thread is threading.current_thread() for thread in by] == [True, False, True]
     file.close()
     disk.close()
 

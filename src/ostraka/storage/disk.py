@@ -5,8 +5,8 @@ directory is synced. Nothing reaches the kernel earlier. So `kill -9` loses exac
 tests can use one for the other.
 
 A thread writes and syncs. But passing a sync to the thread and back takes longer than the sync of a quick disk. So
-while the disk is quick, the event loop syncs files itself, after it has sent the turn's messages. If the disk stalls
-then, it blocks the event loop, and the other members continue without this one.
+while the disk is quick, the event loop syncs small writes itself, after it has sent the turn's messages. If the disk
+stalls then, it blocks the event loop, and the other members continue without this one.
 """
 
 from __future__ import annotations
@@ -149,6 +149,8 @@ QUICK: Final = 0.002
 """Average duration of syncs in seconds, up to which the event loop does them itself."""
 STALLED: Final = 4 * QUICK
 """Maximum duration in seconds that one sync adds to the average, so that a single stall has little effect on it."""
+MAX_QUICK_BYTES: Final = 1 << 20
+"""Maximum size of a write that the event loop syncs itself. On a busy disk, a larger one could delay heartbeats."""
 _AHEAD: Final = 1 << 20  # Bytes of zeros that are written in advance at a time. Such a sync takes a millisecond longer.
 _ZEROS: Final = memoryview(bytes(_AHEAD))  # Slicing a memoryview copies nothing.
 _LARGE_WRITE: Final = 128 << 10  # Bytes. No zeros follow writes from this size on: they would double the cost.
@@ -330,23 +332,24 @@ class _ThreadFile:
         self._gathered.append(data)
 
     def sync(self, done: Done, point: str) -> None:
-        write = self._handed_over()
+        data = self._take_gathered()
         self._busy = True
-        self._disk.submit_quick(write, partial(self._synced, done), point)
+        submit = self._disk.submit if len(data) > MAX_QUICK_BYTES else self._disk.submit_quick
+        submit(partial(self._write, data), partial(self._synced, done), point)
 
     def flush(self, point: str) -> None:
-        self._disk.run(self._handed_over())
+        self._disk.run(partial(self._write, self._take_gathered()))
 
     def close(self) -> None:
         if not self._closed:
             self._closed = True
             self._disk.run_later(self._close)
 
-    def _handed_over(self) -> Callable[[], None]:
+    def _take_gathered(self) -> bytes:
         assert not self._busy and not self._closed, f"{self._name}: one sync at a time, and none after close"
         data = b"".join(self._gathered)
         self._gathered.clear()
-        return partial(self._write, data)
+        return data
 
     def _synced(self, done: Done, failure: OSError | None) -> None:
         self._busy = False

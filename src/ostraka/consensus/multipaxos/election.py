@@ -15,10 +15,11 @@ Evidence: tests/consensus/multipaxos/test_election.py, tests/stories/multipaxos/
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.clock_drift import with_slower_members
+from ostraka.consensus.disk_stall import stall_timeout
 from ostraka.consensus.leadership_transfer import abandon_if_expired
 from ostraka.consensus.multipaxos import leader_lease, membership, proposals
 from ostraka.consensus.multipaxos.messages import (
@@ -40,9 +41,6 @@ from ostraka.model.ids import Instant, NodeId, SaveToken
 
 if TYPE_CHECKING:
     from ostraka.consensus.multipaxos.replica import Replica
-
-DISK_STALL_TIMEOUTS: Final = 2
-"""A leader steps down when a save takes this many election timeouts."""
 
 
 def has_live_leader(replica: Replica) -> bool:
@@ -70,7 +68,7 @@ def check_timeouts(replica: Replica) -> None:
         if replica.now >= role.quorum_deadline:
             role.quorum_deadline = quorum_contact(replica, role) + timeout
         if replica.now >= role.quorum_deadline or (
-            replica.saves and replica.now >= replica.saves[0].issued + DISK_STALL_TIMEOUTS * timeout
+            replica.saves and replica.now >= replica.saves[0].since + stall_timeout(role.batches)
         ):
             give_up(replica)
     elif replica.campaign_at is not None and replica.now >= replica.campaign_at:
@@ -92,7 +90,7 @@ def deadlines(replica: Replica, role: Leader) -> list[Instant]:
     if role.batches.batches and (next_value := proposals.value_due(replica, role)) > replica.now:
         due.append(next_value)  # A batch that is already due waits for a message, since the window is full.
     if replica.saves:
-        due.append(replica.saves[0].issued + DISK_STALL_TIMEOUTS * replica.settings.election_timeout)
+        due.append(replica.saves[0].since + stall_timeout(role.batches))
     return due
 
 
@@ -288,7 +286,7 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     """
     role, lasting = replica.role, event.lasting
     for save in replica.saves:
-        save.issued += lasting
+        save.since += lasting
     replica.pending.extend_deadlines(lasting)
     if isinstance(role, Leader | Follower):
         contact = quorum_contact(replica, role) if isinstance(role, Leader) else role.last_contact

@@ -52,7 +52,7 @@ class PendingSave:
     """A save in progress."""
 
     token: SaveToken
-    issued: Instant
+    since: Instant  # The time when it was issued, or when the previous save was finished, whichever is later.
 
 
 @dataclass(slots=True)
@@ -350,6 +350,8 @@ def on_saved(replica: Replica, event: events.Saved) -> None:
     replica.now_saved = max(replica.now_saved, event.token)
     while replica.saves and replica.saves[0].token <= event.token:
         replica.saves.popleft()
+    if replica.saves:
+        replica.saves[0].since = replica.now  # A busy disk has not stalled.
     if event.token >= replica.promise_save:
         replica.promise_save = 0
     durable = [slot for slot, token in replica.unsaved.items() if token <= event.token]

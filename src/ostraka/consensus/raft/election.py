@@ -2,8 +2,7 @@
 
 Follows:  Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", §5.1, §5.2, §5.4.1; Ongaro's
           thesis §9.6 (PreVote), §6.2 (a leader without a quorum steps down), §4.2.3 (disruptive servers).
-Departs:  a candidate's own vote counts only once it is durable. A leader whose disk stalls steps down: its followers
-          would otherwise wait for a leader that can answer but not save.
+Departs:  a candidate's own vote counts only once it is durable. A leader whose disk stalls steps down (`disk_stall`).
 Evidence: tests/consensus/raft/test_election.py, invariants.ElectionSafety.
 """
 
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.clock_drift import with_slower_members
+from ostraka.consensus.disk_stall import stall_timeout
 from ostraka.consensus.leadership_transfer import abandon_if_expired
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.raft import leader_lease, new_entries
@@ -29,9 +29,6 @@ from ostraka.model.ids import Instant, NodeId, SaveToken
 
 if TYPE_CHECKING:
     from ostraka.consensus.raft.replica import Replica
-
-DISK_STALL_TIMEOUTS = 2
-"""A leader steps down when a save takes this many election timeouts."""
 
 
 def has_live_leader(replica: Replica) -> bool:
@@ -60,7 +57,7 @@ def check_timeouts(replica: Replica) -> None:
         if replica.now >= role.quorum_deadline:
             role.quorum_deadline = quorum_contact(replica, role) + timeout
         if replica.now >= role.quorum_deadline or (
-            replica.saves and replica.now >= replica.saves[0].issued + DISK_STALL_TIMEOUTS * timeout
+            replica.saves and replica.now >= replica.saves[0].since + stall_timeout(role.batches)
         ):
             replica.become(Follower(), 0)
             replica.reset_election_timer()
@@ -83,7 +80,7 @@ def deadlines(replica: Replica, role: Leader) -> list[Instant]:
     if role.commit_check_due:
         due.append(role.commit_allowed_at)
     if replica.saves:
-        due.append(replica.saves[0].issued + DISK_STALL_TIMEOUTS * replica.settings.election_timeout)
+        due.append(replica.saves[0].since + stall_timeout(role.batches))
     return due
 
 
@@ -207,7 +204,7 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     """
     role, lasting = replica.role, event.lasting
     for save in replica.saves:
-        save.issued += lasting
+        save.since += lasting
     replica.pending.extend_deadlines(lasting)
     if isinstance(role, Leader | Follower):
         contact = quorum_contact(replica, role) if isinstance(role, Leader) else role.last_contact

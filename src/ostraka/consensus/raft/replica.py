@@ -53,7 +53,7 @@ class PendingSave:
 
     token: SaveToken
     index: Index
-    issued: Instant
+    since: Instant  # The time when it was issued, or when the previous save was finished, whichever is later.
 
 
 class Replica:
@@ -383,6 +383,8 @@ def on_saved(replica: Replica, event: events.Saved) -> None:
     """Count this replica's own copies of entries, and its own vote, once they are durable."""
     while replica.saves and replica.saves[0].token <= event.token:
         replica.saved = max(replica.saved, replica.saves.popleft().index)
+    if replica.saves:
+        replica.saves[0].since = replica.now  # A busy disk has not stalled.
     if event.token >= replica.term_save:
         replica.term_save = 0
     assert replica.saved <= replica.log.last.index

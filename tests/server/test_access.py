@@ -111,7 +111,6 @@ def test_a_call_needs_a_valid_token_and_the_permission(either):
 
 
 def test_a_token_that_was_just_checked_ends_with_its_password(world):
-    """No time passes here, so only the applied entry can end the reuse of the check."""
     enable(world)
     token, ask = log_in(world, "ann"), etcd.MemberListRequest()
     assert refused(world, "/etcdserverpb.Cluster/MemberList", ask, token=token)[0] == 0

@@ -144,7 +144,6 @@ def test_a_json_web_token_ends_although_no_entry_is_applied(world, tmp_path, mon
     ann = log_in(world, "ann")
     assert outcome(world, RANGE, GET, token=ann)[0] == 0
     monkeypatch.setattr(tokens, "_now", lambda: float("inf"))
-    world.host.pass_time(SECOND // 1000)
     assert outcome(world, RANGE, GET, token=ann)[0] == Status.UNAUTHENTICATED
 
 

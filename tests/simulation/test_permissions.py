@@ -65,7 +65,7 @@ def accepts_commands_without_a_user(patch: Patch) -> None:
 
 
 def keeps_permissions_of_a_deleted_role(patch: Patch) -> None:
-    rewrite(patch, auth, "AuthState._changed", "self._readable, self._writable = {}, {}", "pass")
+    rewrite(patch, auth, "AuthState._changed", "self._granted.clear()", "pass")
 
 
 def ignores_the_branch_not_taken(patch: Patch) -> None:

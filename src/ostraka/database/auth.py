@@ -90,9 +90,7 @@ class AuthState:
         self.covers_keyspaces = False  # True if all members know permissions for sharded keyspaces.
         self._users = {user.name: user for user in (_decode_user(row) for _, row in table.scan(b"uu", b"uv"))}
         self._roles = {role.name: role for role in (_decode_role(row) for _, row in table.scan(b"ur", b"us"))}
-        # Caches of `_keys_of`, by the user's name, or by this name and the keyspace.
-        self._readable: dict[str | tuple[str, str], KeyRanges] = {}
-        self._writable: dict[str | tuple[str, str], KeyRanges] = {}
+        self._granted: dict[tuple[str, PermissionKind, str], KeyRanges] = {}  # The cache of `_keys_of`.
         self.tokens = Tokens(table)
 
     @property
@@ -243,9 +241,7 @@ class AuthState:
 
     def _keys_of(self, name: str, kind: PermissionKind, keyspace: str = "") -> KeyRanges:
         """The keys of a keyspace that the user with this name may read (or write), by all its roles."""
-        cache = self._writable if kind is _WRITE else self._readable
-        cached_as = (name, keyspace) if keyspace else name  # The default keyspace needs no tuple, which is faster.
-        known = cache.get(cached_as)
+        known = self._granted.get((name, kind, keyspace))
         if known is None:
             user = self._users.get(name)
             if user is None:
@@ -254,7 +250,7 @@ class AuthState:
                 return _ALL_KEYS
             permissions = [each for role in self._roles_of(user) for each in role.permissions_in(keyspace)]
             known = KeyRanges(each for each in permissions if each.kind in (kind, PermissionKind.READWRITE))
-            cache[cached_as] = known
+            self._granted[name, kind, keyspace] = known
         return known
 
     def _roles_of(self, user: User) -> list[Role]:
@@ -431,7 +427,7 @@ class AuthState:
     def _changed(self) -> None:
         """Raise the auth revision after a change of users or roles."""
         self.revision += 1
-        self._readable, self._writable = {}, {}
+        self._granted.clear()
         self._save_state()
 
     def _save_state(self) -> None:

@@ -33,7 +33,6 @@ from ostraka.database.commands import (
 from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.database.users import NOBODY, Caller, ReadAuth
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Answer, Group
@@ -49,11 +48,6 @@ if TYPE_CHECKING:
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 
-CALLER_CACHE_TIME: Final[Duration] = MILLISECOND
-"""Maximum time for which the result of a token's check is reused. An applied entry or a snapshot ends this time.
-
-So a JSON Web Token may be accepted this long after its end."""
-
 
 class AccessControl:
     """Identifies the callers of one member, and checks their permissions."""
@@ -67,9 +61,6 @@ class AccessControl:
         self._host: Final = host
         self._group: Final = group
         self._version = self._present_version()  # The one that `on_change` has seen.
-        self._last_text = ""  # The metadata value with the last checked token.
-        self._last_caller: Caller | None = None  # The result of that check.
-        self._last_caller_until: Instant = 0  # The time when this result expires.
         group.observers.append(self._applied)
         group.on_installed.append(self._installed)
 
@@ -80,18 +71,10 @@ class AccessControl:
         metadata = call.head.metadata
         text = metadata["token"] if "token" in metadata else metadata.get("authorization")
         if text is not None:
-            return self._caller_of_token(text) or INVALID_TOKEN
+            token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
+            return self.tokens.caller(token, self.state) or INVALID_TOKEN
         name = call.client_name
         return Caller(name, self.state.revision) if name else NOBODY
-
-    def _caller_of_token(self, text: str) -> Caller | None:
-        """The caller for this `token` or `authorization` value. None if the token is invalid."""
-        now = self._host.clock.now()
-        if text != self._last_text or now >= self._last_caller_until:
-            token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
-            self._last_caller = self.tokens.caller(token, self.state)
-            self._last_text, self._last_caller_until = text, now + CALLER_CACHE_TIME
-        return self._last_caller
 
     def identify_for_long(self, call: ServerCall) -> Caller | Refusal:
         """The caller of a long call: a watch, or the wait for a lock.
@@ -211,12 +194,10 @@ class AccessControl:
     # Changes of the state.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        self._last_caller_until = 0
         if self._present_version() != self._version:
             self._changed()
 
     def _installed(self) -> None:
-        self._last_caller_until = 0
         try:
             self.state = self._group.query(ReadAuth())
         except StorageError as failure:

@@ -25,7 +25,7 @@ from ostraka.node.state_location import Descriptor
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.families import Families
 from ostraka.storage.identity import Identity
-from ostraka.storage.rocks import MEMTABLE_BYTES, tuned
+from ostraka.storage.rocks import MEMTABLE_BYTES, new_cache, tuned
 from ostraka.storage.rocks_store import RocksStore
 from ostraka.storage.table import TABLE_DIRECTORY
 
@@ -58,7 +58,7 @@ def _add_files(path: Path, keys: int) -> None:
     store = RocksStore(path, lambda callback: callback())
     store.use_newest_format()
     store.close()
-    common, history, index_log = tuned(MEMTABLE_BYTES, MEMTABLE_BYTES, 512)
+    common, history, index_log = tuned(new_cache(MEMTABLE_BYTES), MEMTABLE_BYTES, 512)
     families = Families(path, common, history, index_log)
     options = rocksdict.IngestExternalFileOptions()
     options.set_move_files(True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from typing import Final, Protocol
 
 Pair = tuple[bytes, bytes]
@@ -54,6 +55,9 @@ class Backing(Protocol):
 
     def has_spare_room(self) -> bool:
         """True if the store has enough free space for optional writes."""
+
+    def draining_cache(self) -> AbstractContextManager[None]:
+        """A context in which reads evict data from the store's cache, instead of adding to it."""
 
 
 class Pinned:

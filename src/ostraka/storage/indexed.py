@@ -155,16 +155,22 @@ class IndexedRows:
         if not self._backing.has_spare_room():
             rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
             return
-        stored = self._backing.items(self._prefix + self._unindexed, successor(self._copies), False)
-        self._unindexed, size = None, 0
-        for count, (key, row) in enumerate(stored):
+        # Puts never read these blocks again. In the cache, they would fragment the heap, which slows down `malloc`.
+        with self._backing.draining_cache():
+            self._unindexed = self._add_copies(self._unindexed)
+        self.is_filling = self._unindexed is not None
+        rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
+
+    def _add_copies(self, first: bytes) -> bytes | None:
+        """Add some stored copies to the index, from this key on. Returns the key of the next one, or None."""
+        size = 0
+        for count, (key, row) in enumerate(self._backing.items(self._prefix + first, successor(self._copies), False)):
             if count == FILLED_ROWS or size >= FILLED_BYTES:
-                self._unindexed, self.is_filling = key[len(self._prefix) :], True
-                break
+                return key[len(self._prefix) :]
             size += len(row)
             if len(row) < self._backing.min_referred_bytes and self.summary(key) is None:
                 self._index.replace(key[self._name :], self._summarize(row))
-        rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
+        return None
 
     def _take_refreshed(self) -> Batch:
         """The refreshed copies to write, except for keys that have changed or left the index since the scan."""

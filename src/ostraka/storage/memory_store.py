@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Final
 
@@ -57,6 +58,9 @@ class MemoryStore:
 
     def has_spare_room(self) -> bool:
         return True
+
+    def draining_cache(self) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def reference(self, key: bytes) -> bytes | None:
         return _MEMORY_MARK + key

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -62,6 +63,9 @@ class ReadOnlyStore(RocksReader):
 
     def has_spare_room(self) -> bool:
         return False
+
+    def draining_cache(self) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def reference(self, key: bytes) -> bytes | None:
         """Only a store that writes has new references."""

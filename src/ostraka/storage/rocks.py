@@ -296,14 +296,19 @@ def require_known_format(path: Path, key: bytes, known: tuple[int, int], max_ope
         )
 
 
-def tuned(cache_size: int, memtable: int, max_open_files: int) -> tuple[Any, Any, Any]:
-    """RocksDB's options for three column families: the common one, the history, and the logs of indexes.
-
-    With these options, RocksDB uses little memory and few threads, and writes almost no log files. Sizes are in bytes.
-    """
+def new_cache(size: int) -> Any:
+    """A cache for blocks of files, with this size in bytes."""
     # The shards of RocksDB's older cache are too small for values of 1 MB: each scan near one would read it again.
     # 0: the cache's index grows with the entries. With an estimated size of an entry, it would take 2 MB at once.
-    cache = rocksdict.Cache.new_hyper_clock_cache(cache_size, estimated_entry_charge=0)
+    return rocksdict.Cache.new_hyper_clock_cache(size, estimated_entry_charge=0)
+
+
+def tuned(cache: Any, memtable: int, max_open_files: int) -> tuple[Any, Any, Any]:
+    """RocksDB's options for three column families: the common one, the history, and the logs of indexes.
+
+    With these options, RocksDB uses little memory and few threads, and writes almost no log files.
+    `memtable`: the size of a memtable in bytes.
+    """
     none, lz4 = rocksdict.DBCompressionType.none(), rocksdict.DBCompressionType.lz4()
     blocks = _block_options(cache)
     blocks.set_bloom_filter(10, False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from heapq import merge
 from pathlib import Path
@@ -20,7 +21,7 @@ from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.families import Families
 from ostraka.storage.indexed import Summaries, encode_settings
-from ostraka.storage.rocks import MEMTABLE_BYTES, Compacted, Compactor, Flushed, require_known_format, tuned
+from ostraka.storage.rocks import MEMTABLE_BYTES, Compacted, Compactor, Flushed, new_cache, require_known_format, tuned
 from ostraka.storage.table import MARK_BYTES, Copies, Table
 
 FORMAT = 2
@@ -135,7 +136,9 @@ class RocksStore(RocksReader):
         exists = (path / "CURRENT").exists()
         if exists:
             require_known_format(path, _FORMAT_KEY, (FORMAT, NEWEST_FORMAT), max_open_files)
-        common, history, index_log = tuned(cache_size, memtable, max_open_files)
+        self._cache: Final = new_cache(cache_size)
+        self._cache_size: Final = cache_size
+        common, history, index_log = tuned(self._cache, memtable, max_open_files)
         # Compactions begin after the first flush, so that clients are served sooner after a start. But on a small
         # volume, which has smaller memtables, they begin at once, because they free space.
         self._delays_compactions = exists and memtable >= MEMTABLE_BYTES
@@ -190,6 +193,14 @@ class RocksStore(RocksReader):
 
     def has_spare_room(self) -> bool:
         return self._rewriting.has_spare_room()
+
+    @contextmanager
+    def draining_cache(self) -> Iterator[None]:
+        self._cache.set_capacity(0)  # RocksDB then evicts a few blocks for each block that it reads.
+        try:
+            yield
+        finally:
+            self._cache.set_capacity(self._cache_size)
 
     def reference(self, key: bytes) -> bytes | None:
         if self._families.history is None:

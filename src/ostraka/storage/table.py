@@ -326,7 +326,10 @@ class Table:
             if self._index is None:
                 self._write(self._pending, self._appended)
             else:
+                was_filling = self._index.is_filling
                 self._index.write(self._pending, self._appended, set(large))
+                if was_filling and not self._index.is_filling:  # Puts have cached rows that they no longer need.
+                    self._hot, self._warm, self._hot_size = {}, {}, 0
             self._pending, self._sorted, self._appended = {}, [], {}
 
     def commit_all(self) -> None:

@@ -258,6 +258,25 @@ def test_commits_add_the_stored_copies_to_a_new_index(
     history.check()
 
 
+def test_filling_an_index_evicts_cached_blocks_and_keeps_the_capacity(tmp_path: Path) -> None:
+    history = IndexedHistory(tmp_path)
+    with closing(history.store) as store:
+        store.use_newest_format()
+        history.create([b"c%05d" % number for number in range(4000)])
+        flush(store)
+
+        def cached_after_reading_the_history() -> int:
+            assert len(list(history.table.scan(b"h", b"i"))) >= 4000
+            return store._cache.get_usage()
+
+        full = cached_after_reading_the_history()
+        history.change([b"c%05d" % number for number in range(MISSES)], b"")
+        while history.table.is_filling_index():
+            history.table.commit()
+        drained = store._cache.get_usage()
+        assert history.has_index() and drained < full <= cached_after_reading_the_history()
+
+
 def test_an_index_is_filled_only_with_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     history.create([*KEYS, *OTHER_KEYS])
     with monkeypatch.context() as full:

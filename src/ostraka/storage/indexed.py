@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator
 from typing import Final
-from weakref import WeakValueDictionary
+from weakref import ref
 
 import msgspec
 
@@ -74,14 +74,13 @@ class IndexedRows:
         self._summarize, self._original_key = summaries
         self._log: Final = prefix + INDEX_LOG
         self._index: Final = KeyIndex(*_decode_settings(settings), _records(backing, self._log))
-        self._kept: Final[WeakValueDictionary[int, _Kept]] = WeakValueDictionary()  # One for each open view.
-        self._views: list[_Kept] | None = None  # The values of `_kept`, cached until the next view or commit.
+        self._views: list[ref[_Kept]] = []  # One for each open view, and for views that were closed recently.
         self._uncommitted: dict[bytes, bytes] = {}  # The original rows of the overwrites since the last commit.
         self.refreshed: dict[bytes, bytes] = {}  # Outdated copies that scans have found, with their newer rows.
         self._refreshed_bytes = 0
         self._unindexed = backing.read(prefix + FIRST_UNINDEXED) if backing.read(prefix + INDEX_SETTINGS) else copies
         self.is_filling = False  # True if the last commit has added stored copies to the index, and more remain.
-        self._is_ahead = False  # True during a commit, and stays true after an error.
+        self._has_partial_commit = False  # True during a commit, and stays true after an error.
 
     def summary(self, key: bytes) -> bytes | None:
         """The summary of this copy, or None if the index lacks it."""
@@ -101,10 +100,12 @@ class IndexedRows:
 
     def _keep(self, key: bytes, before: bytes | None) -> None:
         """Save this key's previous summary for each open view."""
-        if self._views is None:
-            self._views = list(self._kept.values())
-        for kept in self._views:
-            kept.setdefault(key, before)
+        for view in self._views:
+            if (kept := view()) is not None:
+                kept.setdefault(key, before)
+
+    def _forget_closed_views(self) -> None:
+        self._views = [view for view in self._views if view() is not None]
 
     def read(self, key: bytes) -> bytes | None:
         """The row with this key, or None."""
@@ -125,13 +126,14 @@ class IndexedRows:
         """A snapshot of the current rows. Later commits don't change it."""
         self._require_consistent()
         kept: _Kept = OrderedDict()
-        self._kept[id(kept)], self._views = kept, None
+        self._forget_closed_views()
+        self._views.append(ref(kept))
         return _IndexedView(self, self._backing.view(), kept, self._uncommitted)
 
     def write(self, batch: Batch, appended: Batch, large: Collection[bytes]) -> None:
         """Write both batches atomically, together with the changes of the index. `large`: keys not to be indexed."""
         self._require_consistent()
-        self._is_ahead = True
+        self._has_partial_commit = True
         rows = self._take_refreshed()
         self._fill(rows)
         for key, row in batch.items():
@@ -145,7 +147,8 @@ class IndexedRows:
         for number, record in self._index.take_records().items():
             rows[self._log + number.to_bytes(8)] = record
         self._backing.write(rows, appended)
-        self._is_ahead, self._views, self._uncommitted = False, None, {}
+        self._has_partial_commit, self._uncommitted = False, {}
+        self._forget_closed_views()
 
     def _fill(self, rows: Batch) -> None:
         """Add the next stored copies to the index, and record the progress in `rows`."""
@@ -195,7 +198,7 @@ class IndexedRows:
         return self._refreshed_bytes >= MAX_REFRESHED_BYTES
 
     def _require_consistent(self) -> None:
-        if self._is_ahead:
+        if self._has_partial_commit:
             raise StorageError("an error has interrupted a commit, so the table can't be used any more")
 
 

@@ -33,8 +33,7 @@ class Leader:
 
     def acknowledge_all(self):
         """Let the followers report that they have saved all entries."""
-        replica = self.lone.replica
-        self._saved_by_followers = replica.status().last
+        self._saved_by_followers = self.lone.replica.status().last
         self._answer()
 
     def leads_after(self, seconds):
@@ -63,7 +62,7 @@ def test_a_leader_steps_down_two_timeouts_after_its_disk_has_stalled(leader):
     assert not leader.leads_after(0.4)
 
 
-def test_each_finished_save_restarts_the_timeout(leader):
+def test_each_finished_sync_restarts_the_timeout(leader):
     """Under load, a save waits for the previous sync, and then for its own. Here the two take three seconds."""
     syncing = leader.propose()
     for _ in range(4):
@@ -81,7 +80,26 @@ def test_a_leader_waits_longer_while_no_quorum_has_saved_large_requests(leader):
     assert not leader.leads_after(0.4)
 
 
-def test_large_requests_that_the_followers_have_saved_give_no_extra_time(leader):
+def test_the_extra_time_remains_if_the_followers_finish_first(leader):
     leader.propose(2 * UNDECIDED_BYTES_PER_TIMEOUT)
+    assert leader.leads_after(2.5)
     leader.acknowledge_all()
+    assert leader.leads_after(1.3)
+    assert not leader.leads_after(0.4)
+
+
+def test_decided_requests_give_no_extra_time(leader):
+    leader.propose(2 * UNDECIDED_BYTES_PER_TIMEOUT)
+    leader.lone.save()
+    leader.acknowledge_all()
+    leader.propose()
     assert not leader.leads_after(2.2)
+
+
+def test_a_sync_of_other_data_restarts_the_timeout(leader):
+    """Groups share a log, so a save may wait for a sync with only the records of other groups."""
+    save = leader.propose()
+    assert leader.leads_after(1.5)
+    leader.lone.do(Saved(save - 1))
+    assert leader.leads_after(1.8)
+    assert not leader.leads_after(0.4)

@@ -52,6 +52,19 @@ def test_a_message_waits_for_the_save_it_names() -> None:
     assert scene.happened(events.Saved) == [events.Saved(1)]
 
 
+def test_a_sync_of_other_records_repeats_the_last_token() -> None:
+    """So a leader knows that its disk works, while its own save waits for the next sync."""
+    scene = Scene()
+    scene.does(effects.Save(1, (Note("entry", 1, entry(1, b"1")),)))
+    scene.disk.finish()
+    scene.clock.advance(SECOND)  # The host begins a sync that only marks the log as durable.
+    scene.does(effects.Save(2, (Note("entry", 2, entry(2, b"2")),)))
+    for _ in range(2):
+        scene.disk.finish()
+        scene.clock.run()
+    assert scene.happened(events.Saved) == [events.Saved(1), events.Saved(1), events.Saved(2)]
+
+
 def test_a_message_after_a_durable_save_is_sent_at_once() -> None:
     scene = Scene()
     scene.does(effects.Save(1, (Note("vote"),)))

@@ -110,7 +110,7 @@ def test_a_call_needs_a_valid_token_and_the_permission(either):
         assert refused(world, RANGE, ask, token=ann) == DENIED
 
 
-def test_a_token_that_was_just_checked_ends_with_its_password(world):
+def test_a_token_ends_at_once_with_its_password(world):
     enable(world)
     token, ask = log_in(world, "ann"), etcd.MemberListRequest()
     assert refused(world, "/etcdserverpb.Cluster/MemberList", ask, token=token)[0] == 0

@@ -277,6 +277,17 @@ def test_filling_an_index_evicts_cached_blocks_and_keeps_the_capacity(tmp_path: 
         assert history.has_index() and drained < full <= cached_after_reading_the_history()
 
 
+def test_a_completed_index_empties_the_cache_of_rows_once(cached: IndexedHistory) -> None:
+    cached.create([b"c1", *OTHER_KEYS])
+    cached.table.get(b"c1")
+    cached.change(OTHER_KEYS, b"")
+    cached.table.commit_all()
+    assert cached.has_index() and not cached.table._hot and not cached.table._warm
+    cached.table.get(b"c1")
+    cached.change(OTHER_KEYS, b"")
+    assert P + b"c1" in cached.table._hot
+
+
 def test_an_index_is_filled_only_with_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     history.create([*KEYS, *OTHER_KEYS])
     with monkeypatch.context() as full:

@@ -1,28 +1,38 @@
-"""Stalled disks: a leader steps down if its disk finishes no save for too long.
+"""Stalled disks: a leader steps down if its disk finishes no sync for too long.
 
 Follows:  Ongaro's thesis §10.2.1: a leader may commit entries that are not on its own disk.
-Departs:  the thesis has no such rule. Without it, the leader's own clients would wait for ever. A busy disk must not
-          count as stalled, because a change of the leader fails all pending requests.
+Departs:  in the thesis, a leader with a stalled disk continues to lead, so its own clients wait for ever. A busy disk
+          must not count as stalled, because a change of the leader fails all pending requests.
 Evidence: tests/consensus/test_disk_stall.py, tests/simulation/test_stalled_disks.py.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from ostraka.consensus.batching import BatchQueue
-from ostraka.model.ids import Duration
+from ostraka.model.ids import Instant
+
+if TYPE_CHECKING:
+    from ostraka.consensus.shared_types import Replica
 
 DISK_STALL_TIMEOUTS = 2
-"""Minimum time that a leader waits for its disk, in election timeouts."""
+"""Minimum time that a leader waits for its disk's next sync, in election timeouts."""
 
-UNDECIDED_BYTES_PER_TIMEOUT: Final = 16 << 20
-"""A leader waits one more election timeout for this many bytes of undecided requests.
+UNDECIDED_BYTES_PER_TIMEOUT: Final = 8 << 20
+"""Bytes of undecided requests that add one election timeout to this time.
 
-No quorum has saved these requests, so the disks of other members are busy, too. Another leader would not be faster."""
+No quorum has saved these requests yet, so another leader would probably not be faster."""
 
 
-def stall_timeout(queue: BatchQueue) -> Duration:
-    """Return the maximum time that the leader with this queue waits until its disk finishes the next save."""
-    timeouts = DISK_STALL_TIMEOUTS + queue.undecided // UNDECIDED_BYTES_PER_TIMEOUT
-    return timeouts * queue.settings.election_timeout
+def stall_deadline(replica: Replica) -> Instant:
+    """Return the time at which the disk counts as stalled, if the wait for a sync begins now."""
+    leader = replica.leading
+    extra = 0 if leader is None else leader.batches.undecided // UNDECIDED_BYTES_PER_TIMEOUT
+    return replica.now + (DISK_STALL_TIMEOUTS + extra) * replica.settings.election_timeout
+
+
+def on_synced(replica: Replica) -> None:
+    """Restart the wait for the oldest pending save, because the disk has finished a sync."""
+    if replica.saves:
+        oldest = replica.saves[0]
+        oldest.deadline = max(oldest.deadline, stall_deadline(replica))

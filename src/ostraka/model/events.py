@@ -77,7 +77,7 @@ class ForgetLeader(Event, frozen=True, gc=False):
 
 
 class Saved(Event, frozen=True, gc=False):
-    """All saves up to this token are durable."""
+    """All saves up to this token are durable. A repeated token shows that the disk has synced only other data."""
 
     token: SaveToken
 

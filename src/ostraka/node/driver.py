@@ -85,14 +85,14 @@ class Driver(ABC):
         saved = self._saved
         while self._unsaved and self._unsaved[0][0] <= sequence:
             saved = self._unsaved.popleft()[1]
-        if saved == self._saved:
+        if not saved:
             return not self._unsaved
         self._saved = saved
         while self.unsent and self.unsent[0][0] <= saved:
             _, to, frame = self.unsent.popleft()
             for member in to:
                 self._host.network.send(member, frame)
-        self.add_event(events.Saved(saved))
+        self.add_event(events.Saved(saved))  # Also if the token is unchanged: the disk has not stalled.
         return not self._unsaved
 
     def _save(self, effect: effects.Save) -> None:

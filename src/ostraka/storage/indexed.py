@@ -82,6 +82,10 @@ class IndexedRows:
         self.is_filling = False  # True if the last commit has added stored copies to the index, and more remain.
         self._has_partial_commit = False  # True during a commit, and stays true after an error.
 
+    def is_complete(self) -> bool:
+        """True once all stored copies have been added to the index."""
+        return self._unindexed is None
+
     def summary(self, key: bytes) -> bytes | None:
         """The summary of this copy, or None if the index lacks it."""
         return self._index.get(key[self._name :]) if key.startswith(self._copies) else None

@@ -326,9 +326,9 @@ class Table:
             if self._index is None:
                 self._write(self._pending, self._appended)
             else:
-                was_filling = self._index.is_filling
+                was_complete = self._index.is_complete()
                 self._index.write(self._pending, self._appended, set(large))
-                if was_filling and not self._index.is_filling:  # Puts have cached rows that they no longer need.
+                if not was_complete and self._index.is_complete():  # The index replaces the rows that puts have cached.
                     self._hot, self._warm, self._hot_size = {}, {}, 0
             self._pending, self._sorted, self._appended = {}, [], {}
 

@@ -26,3 +26,13 @@ def test_what_was_accepted_stays_until_the_state_that_settles_it_is_here() -> No
     assert lone.all(InstallSnapshot) and told(3) == [1, 2, 50]
     lone.do(SnapshotInstalled(state))
     assert told(4) == [50]
+
+
+def test_proposals_that_a_snapshot_covers_no_longer_count_as_undecided() -> None:
+    lone = Lone()
+    role = lone.lead()
+    lone.propose(1)
+    assert role.batches.undecided > 0
+    lone.replica.states.installing = state = SnapshotMeta(1, role.next - 1, 40, THREE)
+    lone.do(SnapshotInstalled(state))
+    assert not role.open and role.batches.undecided == 0

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING
 
 from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.clock_drift import with_slower_members
-from ostraka.consensus.disk_stall import stall_timeout
 from ostraka.consensus.leadership_transfer import abandon_if_expired
 from ostraka.consensus.multipaxos import leader_lease, membership, proposals
 from ostraka.consensus.multipaxos.messages import (
@@ -67,9 +66,7 @@ def check_timeouts(replica: Replica) -> None:
         timeout = replica.settings.election_timeout
         if replica.now >= role.quorum_deadline:
             role.quorum_deadline = quorum_contact(replica, role) + timeout
-        if replica.now >= role.quorum_deadline or (
-            replica.saves and replica.now >= replica.saves[0].since + stall_timeout(role.batches)
-        ):
+        if replica.now >= role.quorum_deadline or (replica.saves and replica.now >= replica.saves[0].deadline):
             give_up(replica)
     elif replica.campaign_at is not None and replica.now >= replica.campaign_at:
         canvass(replica)
@@ -90,7 +87,7 @@ def deadlines(replica: Replica, role: Leader) -> list[Instant]:
     if role.batches.batches and (next_value := proposals.value_due(replica, role)) > replica.now:
         due.append(next_value)  # A batch that is already due waits for a message, since the window is full.
     if replica.saves:
-        due.append(replica.saves[0].since + stall_timeout(role.batches))
+        due.append(replica.saves[0].deadline)
     return due
 
 
@@ -286,7 +283,7 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     """
     role, lasting = replica.role, event.lasting
     for save in replica.saves:
-        save.since += lasting
+        save.deadline += lasting
     replica.pending.extend_deadlines(lasting)
     if isinstance(role, Leader | Follower):
         contact = quorum_contact(replica, role) if isinstance(role, Leader) else role.last_contact

@@ -120,7 +120,8 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     membership.come_into_force(replica)
     if isinstance(replica.role, Leader):
         role = replica.role
-        role.open = {slot: proposal for slot, proposal in role.open.items() if slot > meta.index}
+        for slot in [slot for slot in role.open if slot <= meta.index]:
+            role.batches.undecided -= role.open.pop(slot).size
         role.clock = max(role.clock, meta.stamp + role.since - replica.now)
     elif replica.leader:
         replica.send(replica.leader, Accepted(replica.promised, 1, 0, replica.chosen, 0, log_recovery.life(replica)))

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from ostraka.consensus import forwarding, membership_change, pending_requests
+from ostraka.consensus import disk_stall, forwarding, membership_change, pending_requests
 from ostraka.consensus.clock_drift import outlasting
 from ostraka.consensus.leadership_transfer import Transfer, abandon, on_priority_claim, on_transfer, yield_to_priority
 from ostraka.consensus.log_recovery import LogRecovery, end_recovery, on_announce_log_recovery
@@ -52,7 +52,7 @@ class PendingSave:
     """A save in progress."""
 
     token: SaveToken
-    since: Instant  # The time when it was issued, or when the previous save was finished, whichever is later.
+    deadline: Instant  # A leader steps down if this save is still the oldest one then: see `disk_stall`.
 
 
 @dataclass(slots=True)
@@ -159,7 +159,7 @@ class Replica:
         if self.records:
             self.last_save += 1
             effects.insert(0, Save(self.last_save, tuple(self.records)))
-            self.saves.append(PendingSave(self.last_save, now))
+            self.saves.append(PendingSave(self.last_save, disk_stall.stall_deadline(self)))
             self.records = []
         return effects
 
@@ -350,8 +350,7 @@ def on_saved(replica: Replica, event: events.Saved) -> None:
     replica.now_saved = max(replica.now_saved, event.token)
     while replica.saves and replica.saves[0].token <= event.token:
         replica.saves.popleft()
-    if replica.saves:
-        replica.saves[0].since = replica.now  # A busy disk has not stalled.
+    disk_stall.on_synced(replica)
     if event.token >= replica.promise_save:
         replica.promise_save = 0
     durable = [slot for slot, token in replica.unsaved.items() if token <= event.token]

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from ostraka.consensus import forwarding, membership_change, pending_requests
+from ostraka.consensus import disk_stall, forwarding, membership_change, pending_requests
 from ostraka.consensus.leadership_transfer import Transfer, abandon, on_priority_claim, on_transfer, yield_to_priority
 from ostraka.consensus.log_recovery import LogRecovery, end_recovery, on_announce_log_recovery
 from ostraka.consensus.quorum import Quorum, quorum_of
@@ -53,7 +53,7 @@ class PendingSave:
 
     token: SaveToken
     index: Index
-    since: Instant  # The time when it was issued, or when the previous save was finished, whichever is later.
+    deadline: Instant  # A leader steps down if this save is still the oldest one then: see `disk_stall`.
 
 
 class Replica:
@@ -144,7 +144,7 @@ class Replica:
         if self.records:
             self.last_save += 1
             effects.insert(0, Save(self.last_save, tuple(self.records)))
-            self.saves.append(PendingSave(self.last_save, self.log.last.index, now))
+            self.saves.append(PendingSave(self.last_save, self.log.last.index, disk_stall.stall_deadline(self)))
             self.records = []
         return effects
 
@@ -383,8 +383,7 @@ def on_saved(replica: Replica, event: events.Saved) -> None:
     """Count this replica's own copies of entries, and its own vote, once they are durable."""
     while replica.saves and replica.saves[0].token <= event.token:
         replica.saved = max(replica.saved, replica.saves.popleft().index)
-    if replica.saves:
-        replica.saves[0].since = replica.now  # A busy disk has not stalled.
+    disk_stall.on_synced(replica)
     if event.token >= replica.term_save:
         replica.term_save = 0
     assert replica.saved <= replica.log.last.index

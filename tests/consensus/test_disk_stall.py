@@ -97,7 +97,7 @@ def test_decided_requests_give_no_extra_time(leader):
 
 
 def test_a_sync_of_other_data_restarts_the_timeout(leader):
-    """Groups share a log, so a save may wait for a sync with only the records of other groups."""
+    """Groups share a log, so a save may wait for a sync that writes only the records of other groups."""
     save = leader.propose()
     assert leader.leads_after(1.5)
     leader.lone.do(Saved(save - 1))

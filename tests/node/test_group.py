@@ -53,7 +53,7 @@ def test_a_message_waits_for_the_save_it_names() -> None:
 
 
 def test_a_sync_of_other_records_repeats_the_last_token() -> None:
-    """So a leader knows that its disk works, while its own save waits for the next sync."""
+    """The repeated token tells a leader that its disk works, while its own save waits for the next sync."""
     scene = Scene()
     scene.does(effects.Save(1, (Note("entry", 1, entry(1, b"1")),)))
     scene.disk.finish()

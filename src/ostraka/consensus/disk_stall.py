@@ -19,7 +19,7 @@ DISK_STALL_TIMEOUTS = 2
 """Minimum time that a leader waits for its disk's next sync, in election timeouts."""
 
 UNDECIDED_BYTES_PER_TIMEOUT: Final = 8 << 20
-"""Bytes of undecided requests that add one election timeout to this time.
+"""Bytes of undecided requests that add one election timeout to a leader's wait for its disk.
 
 No quorum has saved these requests yet, so another leader would probably not be faster."""
 

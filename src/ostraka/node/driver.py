@@ -92,7 +92,7 @@ class Driver(ABC):
             _, to, frame = self.unsent.popleft()
             for member in to:
                 self._host.network.send(member, frame)
-        self.add_event(events.Saved(saved))  # Also if the token is unchanged: the disk has not stalled.
+        self.add_event(events.Saved(saved))  # Even a repeated token shows that the disk has not stalled.
         return not self._unsaved
 
     def _save(self, effect: effects.Save) -> None:

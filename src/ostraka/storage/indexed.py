@@ -162,14 +162,15 @@ class IndexedRows:
         if not self._backing.has_spare_room():
             rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
             return
-        # Puts never read these blocks again. In the cache, they would fragment the heap, which slows down `malloc`.
+        # Puts never need the blocks that this scan reads.
+        # In the cache, these blocks would fragment the heap, which slows down `malloc`.
         with self._backing.draining_cache():
             self._unindexed = self._add_copies(self._unindexed)
         self.is_filling = self._unindexed is not None
         rows[self._prefix + FIRST_UNINDEXED] = self._unindexed
 
     def _add_copies(self, first: bytes) -> bytes | None:
-        """Add some stored copies to the index, from this key on. Returns the key of the next one, or None."""
+        """Add some stored copies to the index, starting at `first`. Returns the next key, or None if none remains."""
         size = 0
         for count, (key, row) in enumerate(self._backing.items(self._prefix + first, successor(self._copies), False)):
             if count == FILLED_ROWS or size >= FILLED_BYTES:

@@ -328,7 +328,7 @@ class Table:
             else:
                 was_complete = self._index.is_complete()
                 self._index.write(self._pending, self._appended, set(large))
-                if not was_complete and self._index.is_complete():  # The index replaces the rows that puts have cached.
+                if not was_complete and self._index.is_complete():  # Puts no longer need their cached rows.
                     self._hot, self._warm, self._hot_size = {}, {}, 0
             self._pending, self._sorted, self._appended = {}, [], {}
 

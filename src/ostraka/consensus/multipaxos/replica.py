@@ -52,7 +52,7 @@ class PendingSave:
     """A save in progress."""
 
     token: SaveToken
-    deadline: Instant  # A leader steps down if this save is still the oldest one then: see `disk_stall`.
+    deadline: Instant  # At this time, a leader steps down if this is its oldest pending save. See `disk_stall`.
 
 
 @dataclass(slots=True)

@@ -75,6 +75,7 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
             "tests": mutant.tests,
             "seeds": seeds,
             "misfortunes": mutant.misfortunes,
+            "nodes": mutant.nodes,
         }
     )
     with tempfile.TemporaryDirectory(prefix="mutant-") as place:

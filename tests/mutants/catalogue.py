@@ -11,6 +11,7 @@ docs/protocols shows its mutants; those of other files are shown with Raft's.
     tests        all of these must fail: tests by their pytest ids, scenes by their files
     seeds        the simulator must fail too, on one of so many seeds from 0; without it, it need not
     misfortunes  under which, as `ostraka simulate` names them, if not those that each seed draws
+    nodes        the size of the simulated clusters, if not the one that each seed draws
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ class Mutant:
     traps: tuple[int, ...] = ()
     seeds: int = 0
     misfortunes: tuple[str, ...] = ()
+    nodes: int = 0
     protocol: str = ""  # The name of its catalogue.
 
     @property

@@ -59,7 +59,7 @@ def measure(program: Path, nodes: list[Node], seconds: float) -> float:
     """The number of puts per second of 64 clients."""
     endpoints = ",".join(node.client_url for node in nodes)
     command = [program, "-do=put", f"-endpoints={endpoints}", "-callers=64", f"-measured={seconds}s", "-warmup=0s"]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    said = subprocess.run(command, input="\n", capture_output=True, text=True, check=True).stdout  # One slice.
     result = msgspec.json.decode(said.splitlines()[-1])
     return float(result["operations"]) / float(result["seconds"])
 

@@ -20,7 +20,7 @@ import msgspec
 from versus.cluster import Cluster
 from versus.driver import Driver, build
 from versus.main import find_etcd, find_ostraka, refuse_memory
-from versus.usage import cpu_us, describe_machine, family
+from versus.usage import describe_machine, node_cpu_us
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ def measure(driver: Driver, cluster: Cluster, case: Case, seconds: float) -> str
         assert process.stdout is not None
         for last in process.stdout:
             if last in ("measuring\n", "measured\n"):
-                used[last == "measured\n"] = sum(cpu_us(pid) for node in nodes for pid in family(node.process.pid))
+                used[last == "measured\n"] = sum(map(node_cpu_us, nodes))
     if process.returncode:
         return f"failed: {last.strip()}"
     r = msgspec.json.decode(last, type=Result)

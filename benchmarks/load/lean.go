@@ -36,8 +36,8 @@ type leanConnection struct {
 }
 
 // runLean runs as many callers as callers says, over one connection.
-func (c *caller) runLean(l *loop, endpoint string, callers int) error {
-	address, err := url.Parse(endpoint)
+func (c *caller) runLean(l *loop, callers int) error {
+	address, err := url.Parse(c.endpoint)
 	if err != nil {
 		return err
 	}
@@ -175,11 +175,5 @@ func (c *leanConnection) answered(stream uint32) {
 	took := time.Since(c.begins[stream])
 	delete(c.begins, stream)
 	c.waiting++
-	switch c.loop.phase.Load() {
-	case measuring:
-		c.operations++
-		c.latencies = append(c.latencies, took.Microseconds())
-	case stopped:
-		c.latencies = append(c.latencies, took.Microseconds())
-	}
+	c.count(c.loop, took)
 }

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -46,6 +48,7 @@ var kinds = map[string]kind{
 
 type report struct {
 	Operations  int     `json:"operations"` // Answered within the measured time.
+	Answered    int     `json:"answered"`   // Also before and after the measured time.
 	Seconds     float64 `json:"seconds"`
 	P50         int64   `json:"p50_us"`
 	P90         int64   `json:"p90_us"`
@@ -68,15 +71,18 @@ type loop struct {
 	phase   atomic.Int32
 	failure chan error // Holds the first failure.
 	ctx     context.Context
+	cancel  context.CancelFunc
 }
 
-// A caller has one request under way at any time. Its dice are seeded by its number, so each run asks for the same keys.
+// A caller has one request under way at any time.
 type caller struct {
 	client     *clientv3.Client
+	endpoint   string
 	dice       *rand.Rand
 	value      string
 	revision   int64 // The newest it was told of.
 	operations int
+	answered   int
 	latencies  []int64           // In microseconds, of the requests answered after the warm-up.
 	stream     grpc.ClientStream // For interactive transactions of Ostraka: see transactions.go.
 }
@@ -93,47 +99,63 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	}
 	ctx, cancel := context.WithCancel(work.context())
 	defer cancel()
-	l := &loop{work: work, failure: make(chan error, 1), ctx: ctx}
+	l := &loop{work: work, failure: make(chan error, 1), ctx: ctx, cancel: cancel}
 	callers := make([]*caller, work.callers)
 	if work.lean {
 		callers = callers[:connections] // Each runs all callers of its connection.
 	}
-	var running sync.WaitGroup
 	for i := range callers {
 		callers[i] = &caller{
-			client: clients[i%connections],
-			dice:   rand.New(rand.NewPCG(rand.Uint64(), 0)), // With a fixed seed, later runs would find their keys in a cache.
-			value:  randomValue(work.valueSize, uint64(i)),
+			client:   clients[i%connections],
+			endpoint: endpoints[i%len(endpoints)],
+			dice:     rand.New(rand.NewPCG(rand.Uint64(), 0)), // With a fixed seed, later runs would find their keys in a cache.
+			value:    randomValue(work.valueSize, uint64(i)),
 		}
+	}
+	result := report{Connections: connections}
+	var failure error
+	input := bufio.NewScanner(os.Stdin)
+	for fmt.Println("paused"); input.Scan(); fmt.Println("paused") {
+		if failure == nil {
+			failure = l.runSlice(callers, &result)
+		}
+	}
+	return summary(callers, result, failure), nil
+}
+
+// runSlice runs the callers for the warm-up and the measured time, and adds this time to the result.
+func (l *loop) runSlice(callers []*caller, result *report) error {
+	l.phase.Store(warming)
+	var running sync.WaitGroup
+	for i, c := range callers {
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			if !work.lean {
-				callers[i].run(l)
-			} else if err := callers[i].runLean(l, endpoints[i%len(endpoints)], share(work.callers, i, connections)); err != nil {
+			if !l.work.lean {
+				c.run(l)
+			} else if err := c.runLean(l, share(l.work.callers, i, len(callers))); err != nil {
 				l.fail(err)
 			}
 		}()
 	}
-	failure := l.sleep(work.warmup)
+	failure := l.sleep(l.work.warmup)
 	begin, cpu := time.Now(), cpuTime()
 	l.phase.Store(measuring)
-	fmt.Println("measuring")
 	if failure == nil {
-		failure = l.sleep(work.measured)
+		failure = l.sleep(l.work.measured)
 	}
 	l.phase.Store(stopped)
-	seconds, cpu := time.Since(begin).Seconds(), cpuTime()-cpu
-	fmt.Println("measured")
+	result.Seconds += time.Since(begin).Seconds()
+	result.ClientCPU += cpuTime() - cpu
 
 	// No request carries a deadline, as it is with the client's defaults; so the end has one.
-	overdue := time.AfterFunc(drainLimit, cancel)
+	overdue := time.AfterFunc(drainLimit, l.cancel)
 	running.Wait()
 	overdue.Stop()
 	if failure == nil {
 		failure = l.sleep(0)
 	}
-	return summary(callers, report{Seconds: seconds, ClientCPU: cpu, Connections: connections}, failure), nil
+	return failure
 }
 
 // sleep waits, and returns early with the failure if there is one.
@@ -173,13 +195,19 @@ func (c *caller) run(l *loop) {
 			l.fail(err)
 			return
 		}
-		switch l.phase.Load() {
-		case measuring:
-			c.operations++
-			c.latencies = append(c.latencies, took.Microseconds())
-		case stopped: // Too late to count as throughput, but a reply that hung must show among the latencies.
-			c.latencies = append(c.latencies, took.Microseconds())
-		}
+		c.count(l, took)
+	}
+}
+
+// count records a request that was answered after this time.
+func (c *caller) count(l *loop, took time.Duration) {
+	c.answered++
+	switch l.phase.Load() {
+	case measuring:
+		c.operations++
+		c.latencies = append(c.latencies, took.Microseconds())
+	case stopped: // Too late to count as throughput, but a reply that hung must show among the latencies.
+		c.latencies = append(c.latencies, took.Microseconds())
 	}
 }
 
@@ -250,6 +278,7 @@ func summary(callers []*caller, r report, failure error) report {
 	var latencies []int64
 	for _, c := range callers {
 		r.Operations += c.operations
+		r.Answered += c.answered
 		latencies = append(latencies, c.latencies...)
 	}
 	if failure == nil && r.Operations == 0 {

@@ -13,8 +13,10 @@
 //
 // It collects its garbage four times less often than Go does by itself, so that more of the machine is the servers'.
 //
-// A closed loop also prints "measuring" and "measured" on lines of their own, at the moments when its measured time
-// begins and ends, so that whoever started it can read the servers' counters at the same moments.
+// A closed loop runs in slices, so that several clusters can take turns. It prints "paused" and waits for a line on
+// stdin, then warms up, measures, and pauses again. At the end of stdin it reports on all slices together.
+//
+// A watch prints "measuring" and "measured" when its measured time begins and ends.
 package main
 
 import (
@@ -61,8 +63,8 @@ func run() error {
 	flag.StringVar(&work.bucket, "bucket", "", "for fill, put and get: the bucket of Ostraka to use instead of a keyspace")
 	flag.StringVar(&work.metadata, "metadata", "", "metadata of all requests: name=value, with spaces between them")
 	flag.BoolVar(&work.lean, "lean", false, "for get and serializable-get: send the requests without grpc-go, which takes less CPU")
-	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring")
-	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure")
+	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring, in each slice")
+	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")
 	flag.DurationVar(&work.pause, "pause", 0, "for watch: how long a caller waits between its puts")
 	flag.Parse()
 

@@ -6,16 +6,19 @@ import dataclasses
 import shutil
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 from typing import NamedTuple
 
 import msgspec
 
 from versus.cluster import Node
 from versus.report import LoadResult, Row, Sample, why_void
-from versus.usage import Usage, usage_of
+from versus.usage import await_idle, node_cpu_us, usage_of
 
 SOURCE = Path(__file__).resolve().parent.parent / "load"
 KEYS = 10_000
@@ -54,7 +57,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Driver:
-    """The load program, and the duration of a row."""
+    """The load program, and the duration of a slice of load."""
 
     program: Path
     seconds: float
@@ -95,32 +98,22 @@ class Driver:
         self.ask(nodes, "fill", f"-keys={self.keys}", f"-value={self.value}")
 
     def measure(self, system: str, row: Row, round_: int, cluster_nodes: Sequence[Node]) -> Sample:
-        """Run one row. A failed reply or an election makes it void."""
+        """Run one row in a single slice."""
+        with self.start(system, row, round_, cluster_nodes) as measurement:
+            measurement.run_slice()
+            return measurement.finish()
+
+    @contextmanager
+    def start(self, system: str, row: Row, round_: int, cluster_nodes: Sequence[Node]) -> Iterator[Measurement]:
+        """Start the load program for one row. It sends no load before the first slice."""
         nodes, lead = self.leader_first(cluster_nodes)
-        before: list[Usage] = []
-        after: list[Usage] = []
         command = self._command(nodes, row.do, f"-callers={row.callers}", f"-keys={self.keys}", f"-value={self.value}")
         command += [f"-warmup={self.warmup}s", f"-measured={self.seconds}s", f"-connections={self.connections}"]
-        last = ""
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
-            assert process.stdout is not None
+        with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=STDOUT, bufsize=0) as process:
             try:
-                for last in process.stdout:
-                    if last == "measuring\n":
-                        before = usage_of(nodes)
-                    elif last == "measured\n":
-                        after = usage_of(nodes)
-            except BaseException:
+                yield Measurement(system, row, round_, nodes, process, lambda: self.lead(nodes) == lead)
+            finally:
                 process.kill()
-                raise
-        if process.returncode != 0:
-            return Sample(system, row.name, round_, None, (), (), void=f"the load program failed: {last.strip()}")
-        load = msgspec.json.decode(last, type=LoadResult)
-        sample = Sample(system, row.name, round_, load, tuple(before), tuple(after))
-        reason = why_void(row, load, sample.wal_syncs)
-        if not reason and self.lead(nodes) != lead:
-            reason = "the leader changed while it ran"
-        return dataclasses.replace(sample, void=reason) if reason else sample
 
     def ask(self, nodes: Sequence[Node], do: str, *more: str) -> str:
         """Let the load program do this. Returns its output. Raises LoadFailed."""
@@ -132,6 +125,58 @@ class Driver:
     def _command(self, nodes: Sequence[Node], do: str, *more: str) -> list[str]:
         endpoints = ",".join(node.client_url for node in nodes)
         return [str(self.program), f"-do={do}", f"-endpoints={endpoints}", *self.options, *more]
+
+
+class Measurement:
+    """One row on one cluster. The load runs in slices, and between them other clusters can be measured."""
+
+    def __init__(
+        self,
+        system: str,
+        row: Row,
+        round_: int,
+        nodes: Sequence[Node],
+        load: subprocess.Popen[bytes],
+        has_same_leader: Callable[[], bool],
+    ) -> None:
+        self._row, self._nodes, self._load, self._has_same_leader = row, nodes, load, has_same_leader
+        self._new_sample = partial(Sample, system, row.name, round_)
+        self._output = ""  # The last line of the load program.
+        self._await_pause()
+        self._before = tuple(usage_of(nodes))
+        self._cpu_us = [0] * len(nodes)
+
+    def run_slice(self, idle_seconds: float = 0) -> None:
+        """Run the load once. With `idle_seconds`, the nodes' CPU time also counts until they are idle for so long."""
+        assert self._load.stdin is not None
+        began = list(map(node_cpu_us, self._nodes))
+        with suppress(BrokenPipeError):  # The load program has failed, which `finish` reports.
+            self._load.stdin.write(b"\n")
+        self._await_pause()
+        if idle_seconds:
+            await_idle(self._nodes, idle_seconds)
+        for place, node in enumerate(self._nodes):
+            self._cpu_us[place] += node_cpu_us(node) - began[place]
+
+    def finish(self) -> Sample:
+        """The result of all slices. A failed reply or an election makes it void."""
+        last = self._load.communicate()[0].decode() or self._output
+        if self._load.returncode != 0:
+            return self._new_sample(None, void=f"the load program failed: {last.strip()}")
+        load = msgspec.json.decode(last, type=LoadResult)
+        sample = self._new_sample(load, self._before, tuple(usage_of(self._nodes)), tuple(self._cpu_us))
+        reason = why_void(self._row, load, sample.wal_syncs)
+        if not reason and not self._has_same_leader():
+            reason = "the leader changed while it ran"
+        return dataclasses.replace(sample, void=reason)
+
+    def _await_pause(self) -> None:
+        """Wait until the load program pauses or ends."""
+        assert self._load.stdout is not None
+        for line in self._load.stdout:
+            if line == b"paused\n":
+                return
+            self._output = line.decode()
 
 
 def build(directory: Path) -> Path:

@@ -1,9 +1,10 @@
 """Compares Ostraka with etcd on this machine, with equal numbers of nodes and etcd's Go client. See `run.py --help`.
 
 Each round starts a new cluster of each system, and writes every key once. If this Python has the compiled build, the
-uncompiled Ostraka of .venv is a third system. Each row is measured on all clusters in turn, so changes of the
-machine's speed affect all alike. A measurement begins when the previous cluster is idle again. All clusters sync their
-logs to a real disk, and the report counts the syncs. A row is void if one reply failed.
+uncompiled Ostraka of .venv is a third system. The clusters take turns in short slices of load, so changes of the
+machine's speed affect all alike. The CPU time of a slice counts until its cluster is idle again, so it includes work
+that the nodes postpone. All clusters sync their logs to a real disk, and the report counts the syncs. A row is void if
+one reply failed.
 """
 
 from __future__ import annotations
@@ -50,7 +51,8 @@ FIRST_LOAD_SECONDS = 5.0
 """A new cluster needs more CPU time at first, because its memory and its log are still growing. So this load is not
 part of the results."""
 
-IDLE_CHECK_SECONDS = 0.2
+SYNC_CHECK_SECONDS = 3.0
+IDLE_CHECK_SECONDS = 0.1
 
 LARGE_QUOTA = "--quota-backend-bytes", str(32 << 30)
 """By default, etcd refuses puts when it has 2 GiB of data."""
@@ -72,7 +74,8 @@ def main() -> int:
         finders = {ETCD: find_etcd, OSTRAKA: find_ostraka, SOURCE: find_source}
         found = [find() for name, find in finders.items() if options.only in (None, name)]
         systems = [replace(system, tls=options.tls) for system in found if system is not None]
-        driver = Driver(build(directory), options.seconds, options.warmup, options.value, options.connections)
+        seconds = options.seconds / options.slices
+        driver = Driver(build(directory), seconds, options.warmup, options.value, options.connections)
     except Missing as missing:
         print(f"run.py: {missing}", file=sys.stderr)
         return 2
@@ -108,7 +111,8 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=positive_int, default=5, help="how often each system runs all rows (5)")
     parser.add_argument("--seconds", type=positive, default=3.0, help="measured time of a row (3)")
-    parser.add_argument("--warmup", type=positive, default=0.5, help="seconds of load before it (0.5)")
+    parser.add_argument("--slices", type=positive_int, default=6, help="number of slices of this time (6)")
+    parser.add_argument("--warmup", type=positive, default=0.1, help="seconds of load before each slice (0.1)")
     parser.add_argument("--rows", type=parse_rows, default=ROWS, help="such as put-1,txn-64: what N callers do")
     parser.add_argument("--members", type=positive_int, default=3, help="nodes of each system (3)")
     parser.add_argument("--value", type=positive_int, default=VALUE_BYTES, help=f"bytes in a value ({VALUE_BYTES})")
@@ -220,7 +224,7 @@ def commit() -> str:
 def measure_all(
     options: argparse.Namespace, systems: Sequence[System], driver: Driver, directory: Path, checks: list[str]
 ) -> Iterator[Sample]:
-    """Measure each row on all systems in turn. The order of the systems is reversed in every second round."""
+    """Measure each row on all systems, in every round on new clusters."""
     settings = dict.fromkeys(row.setting for row in options.rows)
     for round_, setting in product(range(1, options.rounds + 1), settings):
         progress(f"round {round_} of {options.rounds}: starting the clusters{setting and f' with {setting}'}")
@@ -232,15 +236,28 @@ def measure_all(
                 ready.fill(cluster.nodes)
                 replace(ready, seconds=FIRST_LOAD_SECONDS).measure(system.name, FIRST_LOAD, round_, cluster.nodes)
                 if round_ == 1 and setting == options.rows[0].setting:
-                    checks.append(verify_syncs(ready, cluster))
+                    checks.append(verify_syncs(replace(ready, seconds=SYNC_CHECK_SECONDS), cluster))
                     progress(checks[-1])
                 await_idle(cluster.nodes, IDLE_CHECK_SECONDS)
                 running.append((cluster, ready))
-            for row, (cluster, ready) in product(options.rows, running):
+            for row in options.rows:
                 if row.setting == setting:
-                    yield ready.measure(cluster.system.name, row, round_, cluster.nodes)
-                    cluster.check()
-                    await_idle(cluster.nodes, IDLE_CHECK_SECONDS)
+                    yield from measure_row(row, round_, options.slices, running)
+
+
+def measure_row(row: Row, round_: int, slices: int, running: Sequence[tuple[Cluster, Driver]]) -> list[Sample]:
+    """Let the clusters take turns, in an order that is reversed after each turn of all."""
+    with ExitStack() as stack:
+        measurements = [
+            stack.enter_context(driver.start(cluster.system.name, row, round_, cluster.nodes))
+            for cluster, driver in running
+        ]
+        for number in range(slices):
+            for measurement in reversed(measurements) if number % 2 else measurements:
+                measurement.run_slice(IDLE_CHECK_SECONDS)
+        for cluster, _ in running:
+            cluster.check()
+        return [measurement.finish() for measurement in measurements]
 
 
 def describe(sample: Sample) -> str:

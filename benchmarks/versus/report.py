@@ -45,7 +45,8 @@ ROWS = (
 class LoadResult:
     """The load program's results for a row."""
 
-    operations: int
+    operations: int  # Requests that were answered within the measured time.
+    answered: int  # All requests, including those of the warm-ups.
     seconds: float
     p50_us: int
     p90_us: int
@@ -64,8 +65,9 @@ class Sample:
     row: str
     round: int
     load: LoadResult | None
-    before: tuple[Usage, ...]
-    after: tuple[Usage, ...]
+    before: tuple[Usage, ...] = ()
+    after: tuple[Usage, ...] = ()
+    node_cpu_us: tuple[int, ...] = ()  # The CPU time of each node for all requests.
     void: str = ""
 
     @property
@@ -74,12 +76,9 @@ class Sample:
         return self.load.operations / self.load.seconds
 
     def per_operation(self, total: float) -> float:
+        """The share of one request in a total of the nodes."""
         assert self.load is not None
-        return total / self.load.operations
-
-    @property
-    def node_cpu_us(self) -> tuple[int, ...]:
-        return tuple(after.cpu_us - before.cpu_us for before, after in zip(self.before, self.after, strict=True))
+        return total / self.load.answered
 
     @property
     def cpu(self) -> float:
@@ -98,7 +97,7 @@ class Sample:
     @property
     def client_cpu(self) -> float:
         assert self.load is not None
-        return self.per_operation(self.load.client_cpu_us)
+        return self.load.client_cpu_us / self.load.operations
 
     @property
     def rss_mib(self) -> float:
@@ -223,7 +222,7 @@ def comparison_table(results: Results, rows: Sequence[Row]) -> str:
 def times(results: Results, row: Row, value: Callable[[Sample], float], one: str, other: str) -> str:
     """The median of the rounds' ratios, as text."""
     ratio = results.ratio(row.name, one, other, value)
-    return UNKNOWN if ratio is None else f"{ratio.middle:.1f}"
+    return UNKNOWN if ratio is None else f"{ratio.middle:.2f}"
 
 
 def speed_table(results: Results, rows: Sequence[Row]) -> str:
@@ -287,7 +286,7 @@ def sync_cells(samples: Sequence[Sample]) -> tuple[str, str, str]:
         return UNKNOWN, UNKNOWN, UNKNOWN
     wal = [total(column) for column in zip(*(sample.wal_syncs for sample in samples), strict=True)]
     commits = [total(column) for column in zip(*(sample.table_commits for sample in samples), strict=True)]
-    operations = sum(sample.load.operations for sample in samples if sample.load)
+    operations = sum(sample.load.answered for sample in samples if sample.load)
     all_wal = total(wal)
     return (
         "+".join(UNKNOWN if count is None else str(count) for count in wal),

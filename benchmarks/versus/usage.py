@@ -28,7 +28,6 @@ TABLE_COMMITS = "etcd_disk_backend_commit_duration_seconds_count"
 class Usage:
     """One node's totals since its start. The counts are None if the node doesn't report them."""
 
-    cpu_us: int
     wal_syncs: int | None
     table_commits: int | None
     rss_kib: int
@@ -36,9 +35,12 @@ class Usage:
 
 
 def usage_of(nodes: Sequence[Node]) -> list[Usage]:
-    """The usage of each node. CPU times are read first, because reading the metrics costs CPU."""
-    cpu = [sum(cpu_us(pid) for pid in family(node.process.pid)) for node in nodes]
-    return [Usage(used, *counts_of(node), *memory_of(node)) for node, used in zip(nodes, cpu, strict=True)]
+    return [Usage(*counts_of(node), *memory_of(node)) for node in nodes]
+
+
+def node_cpu_us(node: Node) -> int:
+    """The CPU time of the node's processes in microseconds."""
+    return sum(cpu_us(pid) for pid in family(node.process.pid))
 
 
 def counts_of(node: Node) -> tuple[int | None, int | None]:
@@ -72,18 +74,15 @@ def family(pid: int) -> list[int]:
 
 
 def cpu_us(pid: int) -> int:
-    """User and system time of all threads in microseconds, with the resolution of the kernel's tick (mostly 10 ms)."""
-    return _cpu_us(Path(f"/proc/{pid}/stat"))
+    """User and system time of all threads in microseconds. Unlike the times in /proc, it is not rounded to 10 ms."""
+    clock = ~pid << 3 | 2  # The result of Linux's clock_getcpuclockid(3), which Python lacks.
+    return time.clock_gettime_ns(clock) // 1000
 
 
 def main_thread_cpu_us(pid: int) -> int:
     """User and system time of the main thread in microseconds. In a member of Ostraka, it runs the event loop."""
-    return _cpu_us(Path(f"/proc/{pid}/task/{pid}/stat"))
-
-
-def _cpu_us(stat: Path) -> int:
     # The name in brackets may contain spaces. The fields after it are numbers; utime and stime are fields 14 and 15.
-    fields = stat.read_text().rpartition(")")[2].split()
+    fields = Path(f"/proc/{pid}/task/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * TICK_US
 
 
@@ -91,9 +90,9 @@ def await_idle(nodes: Sequence[Node], seconds: float) -> None:
     """Wait until the nodes use almost no CPU time for this many seconds. Raises ClusterFailed after an hour."""
     give_up = time.monotonic() + IDLE_WITHIN
     while time.monotonic() < give_up:
-        before = sum(cpu_us(node.process.pid) for node in nodes)
+        before = sum(map(node_cpu_us, nodes))
         time.sleep(seconds)
-        if sum(cpu_us(node.process.pid) for node in nodes) - before < MAX_IDLE_CPU_US * seconds * len(nodes):
+        if sum(map(node_cpu_us, nodes)) - before < MAX_IDLE_CPU_US * seconds * len(nodes):
             return
     raise ClusterFailed(f"the nodes were still busy {IDLE_WITHIN:.0f} s after their load had ended")
 

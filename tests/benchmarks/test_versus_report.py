@@ -1,6 +1,7 @@
 """The report of the benchmark against etcd: medians, ratios, and the reasons that make a row void."""
 
 import dataclasses
+import time
 from pathlib import Path
 
 import msgspec
@@ -28,23 +29,28 @@ from versus.usage import Usage, cpu_us, family, file_system, memory_kib, metric
 
 PUT = Row("put-64", "put", 64)
 GET = Row("get-64", "get", 64)
-LOAD = LoadResult(10_000, 5.0, 9_000, 15_000, 40_000, 90_000, 400_000, 4, "")
+LOAD = LoadResult(10_000, 12_000, 5.0, 9_000, 15_000, 40_000, 90_000, 400_000, 4, "")
 
 
-def used(cpu_us: int, wal: int | None = 0, commits: int | None = 0, rss_kib: int = 1024) -> Usage:
-    return Usage(cpu_us, wal, commits, rss_kib, 2 * rss_kib)
+def used(wal: int | None = 0, commits: int | None = 0, rss_kib: int = 1024) -> Usage:
+    return Usage(wal, commits, rss_kib, 2 * rss_kib)
 
 
 def sample(system: str, operations: int, round_: int = 1, void: str = "") -> Sample:
-    load = dataclasses.replace(LOAD, operations=operations)
-    before = (used(1_000, 10, 1), used(1_000, 10, 1), used(1_000, 10, None))
-    after = (used(601_000, 510, 6), used(201_000, 410, 5), used(401_000, 310, None))
-    return Sample(system, PUT.name, round_, load, before, after, void)
+    load = dataclasses.replace(LOAD, operations=operations, answered=operations)
+    before = (used(10, 1), used(10, 1), used(10, None))
+    after = (used(510, 6), used(410, 5), used(310, None))
+    return Sample(system, PUT.name, round_, load, before, after, (600_000, 200_000, 400_000), void)
 
 
 def test_cpu_is_split_between_the_leader_and_the_mean_follower() -> None:
     one = sample(ETCD, 10_000)
     assert (one.cpu, one.leader_cpu, one.follower_cpu, one.client_cpu) == (120, 60, 30, 40)
+
+
+def test_the_cpu_of_the_nodes_is_shared_with_the_requests_of_the_warm_up() -> None:
+    one = dataclasses.replace(sample(ETCD, 10_000), load=LOAD)
+    assert (one.rate, one.cpu, one.client_cpu) == (2_000, 100, 40)
 
 
 def test_rates_are_medians_and_ratios_are_paired_by_round() -> None:
@@ -58,7 +64,7 @@ def test_rates_are_medians_and_ratios_are_paired_by_round() -> None:
 def test_both_builds_are_compared_with_etcd() -> None:
     results = Results([sample(ETCD, 10_000), sample(OSTRAKA, 25_000), sample(SOURCE, 12_000)])
     cells = [cell.strip() for cell in comparison_table(results, [PUT, GET]).splitlines()[2].split("|")[1:-1]]
-    assert cells == ["put-64", "2.5", "48 / 120", "2.5", "1.2", "1.2"]
+    assert cells == ["put-64", "2.50", "48 / 120", "2.50", "1.20", "1.20"]
 
 
 def test_one_void_round_voids_the_row_and_its_ratio() -> None:
@@ -146,10 +152,10 @@ STRACE = """\
 def test_a_wrong_count_of_syncs_is_noticed() -> None:
     seen = parse_calls(STRACE)
     assert seen == Seen(syncs=2, writes=2)
-    assert verdict("n2", seen, used(0, 100), used(0, 104)).startswith("verified")
-    assert verdict("n2", seen, used(0, 100), used(0, 105)).startswith("THE COUNT IS NOT TRUE")
-    assert verdict("n2", seen, used(0, 100), used(0, 100)).startswith("THE COUNT IS NOT TRUE")
-    assert verdict("n2", seen, used(0, None), used(0, None)).startswith("not verified")
+    assert verdict("n2", seen, used(100), used(104)).startswith("verified")
+    assert verdict("n2", seen, used(100), used(105)).startswith("THE COUNT IS NOT TRUE")
+    assert verdict("n2", seen, used(100), used(100)).startswith("THE COUNT IS NOT TRUE")
+    assert verdict("n2", seen, used(None), used(None)).startswith("not verified")
 
 
 def test_the_columns_of_a_table_are_aligned() -> None:
@@ -159,7 +165,7 @@ def test_the_columns_of_a_table_are_aligned() -> None:
 def test_usage_is_read_from_proc() -> None:
     own = int(Path("/proc/self").readlink().name)
     assert own in family(own)
-    assert cpu_us(own) > 0
+    assert time.process_time_ns() // 1000 <= cpu_us(own) <= time.process_time_ns() // 1000
     now, peak = memory_kib(own)
     assert 0 < now <= peak
     assert file_system(Path("/proc/self")) == "proc"

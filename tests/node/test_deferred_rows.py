@@ -47,9 +47,10 @@ def is_written(node: Node) -> bool:
 def defer(cluster: Cluster) -> Node:
     """Store the values `OLD`, and defer the values `NEW`. Returns the leader."""
     leader = cluster.leader(DEFAULT_GROUP)
-    for key, value in (*OLD.items(), *NEW.items()):
-        cluster.do(c.Put(key, value))
-    cluster.wait(0.1)
+    for pairs in (OLD, NEW):
+        for key, value in pairs.items():
+            cluster.do(c.Put(key, value))
+        cluster.wait(0.1)  # Only a row that is in the store can be deferred.
     assert values(stored(leader)) == OLD and FIRST_ORIGINAL in stored(leader) and served(leader) == NEW
     return leader
 

@@ -21,7 +21,6 @@ from collections.abc import Callable
 from ostraka.consensus.engines import ENGINES
 from ostraka.consensus.raft import RAFT
 from ostraka.model.effects import Record
-from ostraka.model.engine import Settings
 from ostraka.model.ids import NodeId
 
 from .raft.pasts import past
@@ -102,7 +101,7 @@ def opening(block: list[str]) -> Story:
             case other:
                 raise ValueError(f"a scene does not begin with {other}")
     logs: dict[NodeId, list[Record]] = {node: past(terms, max(seen, *terms)) for node, terms in pasts.items()}
-    story = Story(nodes, engine, logs=logs, settings=Settings(**settings), spare=spare)
+    story = Story(nodes, engine, logs=logs, spare=spare, **settings)
     story.hidden = hidden
     story.transcript.clear()
     return story

@@ -105,7 +105,7 @@ class Node:
 class Stage:
     """Nodes 1 to `nodes`, then `spare` ones that are not members yet. `logs` are the logs that nodes begin with.
 
-    `other` are settings by name.
+    `other` are settings by name. No time passes between the steps of a scene, so by default no follower is delayed.
 
     After each step it checks the contract of every engine: one leader for an epoch, one entry for an index, no batch
     executed twice, no token ended twice, no message before its save. It also checks the engine's own invariants.
@@ -121,7 +121,7 @@ class Stage:
         **other: int,
     ) -> None:
         self.engine = engine
-        self.settings = settings or Settings(**other)
+        self.settings = settings or Settings(**{"follower_delay": 0, **other})
         self.transcript: list[str] = []
         self.hidden: set[str] = set()
         self.wire: list[Letter] = []

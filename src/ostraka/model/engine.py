@@ -34,6 +34,9 @@ class Settings(msgspec.Struct, frozen=True):
     tail_bytes: int = 64 << 20  # The maximum size of these entries. The log is compacted at twice this size.
     compact_every: int = 1000  # The minimum number of entries that one compaction removes.
     checkpoint_every: int = 128  # PBFT's K: entries between two checkpoints. Equal on all members.
+    # Raft: followers that no quorum needs get an entry later, if it follows the last one within this time; 0: never.
+    follower_delay: Duration = 4 * MILLISECOND
+    send_to_all_every: Duration = 8 * MILLISECOND  # Raft: after this time, the next entry is not delayed.
 
     def next_heartbeat(self, now: Instant) -> Instant:
         """The time of the next heartbeat: the multiple of the interval that is nearest to one interval from now.

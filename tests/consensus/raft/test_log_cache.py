@@ -17,7 +17,7 @@ COMMITTED = 20
 
 def lagging(**settings: int) -> tuple[Lone, tuple[Entry, ...]]:
     """A leader and its whole log. It has committed entries with n2, and holds few of them; n3 has not answered yet."""
-    lone = Lone(**{"max_held": 4 * ENTRY_OVERHEAD_BYTES, "linger": 0, **settings}).lead()
+    lone = Lone(**{"max_held": 4 * ENTRY_OVERHEAD_BYTES, "linger": 0, "follower_delay": 0, **settings}).lead()
     log = list(lone.replica.log.entries(1, 1))
     for token in range(2, COMMITTED + 1):
         lone.propose(token)

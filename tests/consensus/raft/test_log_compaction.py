@@ -129,7 +129,7 @@ def test_a_snapshot_brings_its_configuration() -> None:
 
 
 def test_a_leader_takes_one_snapshot_and_offers_it_with_every_heartbeat() -> None:
-    lone = Lone(tail=0, compact_every=1).lead()
+    lone = Lone(tail=0, compact_every=1, follower_delay=0).lead()
     for token in range(1, 4):
         lone.propose(token)
         lone.save()

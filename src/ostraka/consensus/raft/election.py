@@ -74,6 +74,8 @@ def deadlines(replica: Replica, role: Leader) -> list[Instant]:
     due = [role.heartbeat_at, role.quorum_deadline] if role.progress else []
     if role.batches.batches:
         due.append(new_entries.next_entry_due(replica, role))
+    if role.delayed:
+        due.append(role.delayed_until)
     if role.commit_check_due:
         due.append(role.commit_allowed_at)
     if replica.saves:

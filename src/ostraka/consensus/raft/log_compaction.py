@@ -34,6 +34,8 @@ def on_applied(replica: Replica, event: Applied) -> None:
         return
     settings = replica.settings
     upto = compactable(replica.log, replica.flushed, settings)
+    if (role := replica.leading) is not None and role.delayed:  # However short the tail is, a delay causes no snapshot.
+        upto = min([upto, *[progress.next - 1 for peer, progress in role.progress.items() if peer in role.delayed]])
     if upto - replica.log.base.index >= settings.compact_every or (
         replica.log.size > 2 * settings.tail_bytes and upto >= replica.log.first
     ):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ostraka.consensus.raft import delayed_followers
 from ostraka.consensus.raft.roles import Leader
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Entry, Kind
@@ -49,4 +50,6 @@ def append_batches(replica: Replica, role: Leader) -> None:
         role.entry_sizes.append((index, entry.size()))
         for batch in entry.batches:
             role.last_index_of[batch.origin] = index
+            delayed_followers.on_client_of(replica, role, batch.origin)
     replica.append(entries)
+    delayed_followers.on_new_entries(replica, role)

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from ostraka.consensus.quorum import reached
-from ostraka.consensus.raft import leader_lease, new_entries, replication
+from ostraka.consensus.raft import delayed_followers, leader_lease, new_entries, replication
 from ostraka.consensus.raft.messages import AskRead, ReadAnswer
 from ostraka.consensus.raft.roles import Follower, Leader
 from ostraka.model.ids import Index, NodeId
@@ -43,6 +43,7 @@ def on_ask_read(replica: Replica, sender: NodeId, ask: AskRead) -> None:
     if not isinstance(replica.role, Leader):
         replica.discard(sender, "a read request, but this replica does not lead")
         return
+    delayed_followers.on_client_of(replica, replica.role, sender)
     if (
         ask.term == replica.term
         and replica.commit >= replica.role.first

@@ -89,7 +89,9 @@ def replicate(replica: Replica, role: Leader) -> None:
     """
     if replica.now >= role.heartbeat_at:
         role.heartbeat_due = True
-    served: set[NodeId] = set()
+    if role.heartbeat_due or replica.now >= role.delayed_until:
+        role.delayed.clear()
+    served = set(role.delayed)  # They will soon get entries, so they need no heartbeat.
     while lacking := sendable_followers(replica, role):
         for first, peers in lacking.items():
             send_entries(replica, role, first, peers)
@@ -107,7 +109,7 @@ def replicate(replica: Replica, role: Leader) -> None:
             progress.awaiting = False
     for first, peers in empty.items():
         send_empty(replica, role, first, peers)
-    if role.heartbeat_due or len(served) == len(role.progress):
+    if role.heartbeat_due or served.issuperset(role.progress):
         role.heartbeat_at = replica.settings.next_heartbeat(replica.now)
     role.heartbeat_due = False
 
@@ -117,7 +119,7 @@ def sendable_followers(replica: Replica, role: Leader) -> dict[Index, list[NodeI
     last, evicted = replica.log.last.index, replica.log.evicted.index
     lacking: dict[Index, list[NodeId]] = {}
     for peer, progress in role.progress.items():
-        if evicted < progress.next <= last and progress.may_send(replica.settings):
+        if evicted < progress.next <= last and peer not in role.delayed and progress.may_send(replica.settings):
             lacking.setdefault(progress.next, []).append(peer)
     return lacking
 

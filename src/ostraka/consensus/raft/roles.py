@@ -67,6 +67,7 @@ class Progress:
     round: int = 0  # The last read round that the member acknowledged.
     loading: Token = 0  # The load from disk that the member waits for; 0: none.
     commit_sent: Index = 0  # The commit index that was last sent to the member.
+    has_clients_until: Instant = 0  # Until then, the member is not delayed.
     in_flight: deque[tuple[Index, int]] = field(default_factory=deque)  # The last index and the bytes of each message.
     in_flight_bytes: int = 0
 
@@ -128,6 +129,12 @@ class Leader:
     # The priorities of those members whose priority is higher than the leader's.
     priorities: dict[NodeId, int] = field(default_factory=dict)
     yield_retry_at: Instant = 0  # The earliest time of the next leadership transfer by priority.
+
+    # Fields for delayed followers.
+
+    delayed: set[NodeId] = field(default_factory=set)  # The followers that get no entries at present.
+    delayed_until: Instant = 0  # They get their entries at this time, unless a new entry comes first.
+    send_to_all_at: Instant = 0  # The first new entry from this time on is sent to all followers at once.
 
     # Fields for reads.
 

@@ -32,6 +32,7 @@ def draw_settings(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -
         priority=(0, 0, 1)[roll(dice_for("priorities"), 3)],
         phase2_quorum=(0, min(2, acceptors // 2 + 1))[roll(dice_for("quorums"), 2)] if acceptors else 0,
         checkpoint_every=(2, 8, 30)[roll(dice_for("checkpoints"), 3)],
+        follower_delay=(0, 4, 4, 20)[roll(dice_for("delayed followers"), 4)] * MILLISECOND,
     )
 
 

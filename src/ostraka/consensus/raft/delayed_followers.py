@@ -1,0 +1,63 @@
+"""Delayed followers: while entries follow each other quickly, only the fastest quorum gets each of them at once.
+
+Follows:  Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian Parliaments" (SOSP '13): a "thrifty"
+          leader sends only to a quorum. Ongaro's thesis §10.2.2 (batching).
+Departs:  the other followers still get all entries, but later and several in one message. So they need fewer wake-ups
+          and syncs. A follower whose own clients write or read is not delayed.
+Evidence: tests/consensus/raft/test_delayed_followers.py.
+
+Safety does not depend on this module, because it only delays messages. The delay ends in these cases:
+
+- No new entry follows within `Settings.follower_delay`, for example because one of the fastest followers has failed.
+- A new entry comes after `Settings.send_to_all_every`. All followers get it, and their answers show which are fastest.
+- A heartbeat is due.
+
+So an entry is delayed by at most the sum of these two settings.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ostraka.consensus.raft.roles import Leader
+from ostraka.model.ids import NodeId
+
+if TYPE_CHECKING:
+    from ostraka.consensus.raft.replica import Replica
+
+
+def on_client_of(replica: Replica, role: Leader, node: NodeId) -> None:
+    """Record a request or a read from a client of this node. Such clients wait until their node has the entries."""
+    if (progress := role.progress.get(node)) is not None:
+        progress.has_clients_until = replica.now + replica.settings.heartbeat
+        role.delayed.discard(node)
+
+
+def on_new_entries(replica: Replica, role: Leader) -> None:
+    """Decide which followers get the new entries later."""
+    if replica.now < min(role.delayed_until, role.send_to_all_at):
+        role.delayed = unneeded_followers(replica, role)
+    else:
+        role.delayed.clear()
+        role.send_to_all_at = replica.now + replica.settings.send_to_all_every
+    role.delayed_until = replica.now + replica.settings.follower_delay
+
+
+def unneeded_followers(replica: Replica, role: Leader) -> set[NodeId]:
+    """Return the followers that have no active clients, and that the fastest quorum does not need.
+
+    A follower counts as faster if it has acknowledged more entries, or the same entries earlier.
+    """
+    # Other followers can't help with this commit. They also need heartbeats, which delayed followers don't get.
+    ready = [
+        (-progress.match, progress.last_contact, peer)
+        for peer, progress in role.progress.items()
+        if not progress.probing and progress.next > replica.log.evicted.index and progress.may_send(replica.settings)
+    ]
+    fastest, unneeded = {replica.id}, set()
+    for _, _, peer in sorted(ready):
+        if not replica.quorum(fastest):
+            fastest.add(peer)
+        elif replica.now >= role.progress[peer].has_clients_until:
+            unneeded.add(peer)
+    return unneeded

@@ -8,6 +8,7 @@ import pytest
 from ostraka.consensus.pbft import invariants
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.messages import Committed
+from ostraka.consensus.pbft.roles import Backup
 from ostraka.model.requests import SnapshotMeta
 
 from .lone import FOUR, Lone, commit, entry, pre_prepare, prepared
@@ -40,6 +41,14 @@ def test_a_replica_that_says_two_things_is_noticed() -> None:
         if of is A:
             observer.observe(lone.replica)
     with pytest.raises(AssertionError, match="n2 prepares two entries for 1 in view 0"):
+        observer.observe(lone.replica)
+
+
+def test_a_primary_that_acts_as_a_backup_is_noticed() -> None:
+    lone, observer = saved(1), invariants.NoIdlePrimary()
+    observer.observe(lone.replica)
+    lone.replica.role = Backup()
+    with pytest.raises(AssertionError, match="n1 is the primary of view 0"):
         observer.observe(lone.replica)
 
 

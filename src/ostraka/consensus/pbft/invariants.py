@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.messages import Digest, View
 from ostraka.consensus.pbft.replica import Replica
+from ostraka.consensus.pbft.roles import Backup
 from ostraka.model.ids import Index, NodeId
 
 
@@ -103,6 +104,15 @@ class OneState:
             assert first == digest_of(meta), f"after entry {index}: n{node} and n{replica.id} have other states"
 
 
+class NoIdlePrimary:
+    """No replica is a backup in a view whose primary it is. It would wait for its own proposals. (§4.4)"""
+
+    def observe(self, replica: Replica) -> None:
+        assert not (isinstance(replica.role, Backup) and replica.leader == replica.id), (
+            f"n{replica.id} is the primary of view {replica.view}, but neither leads it nor requests the next one"
+        )
+
+
 class Invariants:
     """All invariants of this module. They are checked whenever a replica has changed."""
 
@@ -114,6 +124,7 @@ class Invariants:
             OneEntryPrepared(),
             OneEntryDecided(),
             OneState(),
+            NoIdlePrimary(),
         )
 
     def observe(self, replica: Replica) -> None:

@@ -71,3 +71,14 @@ def test_a_run_with_traitors_is_deterministic() -> None:
     for sink in (one, other):
         World(5, consensus=PBFT, nodes=4, faults=(Twins, DroppedMessages), sink=sink).run(SECOND // 2)
     assert str(one) == str(other)
+
+
+def test_a_drawn_cluster_is_large_enough_for_the_named_traitors() -> None:
+    for seed in range(20):
+        assert len(World(seed, consensus=PBFT, faults=[Lies]).nodes) >= 4
+        assert len(World(seed, faults=[Twins]).nodes) >= 3
+
+
+def test_the_only_member_can_not_be_a_traitor() -> None:
+    with pytest.raises(ValueError, match="use at least 4 nodes"):
+        World(0, consensus=PBFT, nodes=1, faults=[Lies])

@@ -34,6 +34,7 @@ from ostraka.simulation.faults.fault_plan import (
     as_planned,
     create_faults,
     draw_faults,
+    min_nodes,
 )
 from ostraka.simulation.faults.faults import Drift, Fault, MemberChanges
 from ostraka.simulation.faults.interventions import begin_interventions
@@ -122,7 +123,10 @@ class World:
         self._sequence = 0
         dice = self.dice("plan")
         drawn_nodes = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(dice, 8)]
-        nodes = nodes or drawn_nodes
+        fewest = min_nodes(faults or (), consensus)
+        if nodes == 1 < fewest:
+            raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")
+        nodes = nodes or max(drawn_nodes, fewest)
         settings = settings or draw_settings(dice, self.dice, nodes if consensus.name == "multipaxos" else 0)
         config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, self.dice("pieces")))
         self._world_dice: Final = self.dice("world")

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from ostraka.model.engine import Consensus
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.faults import data_loss, faults, link_faults
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
@@ -107,6 +108,13 @@ def draw_faults(dice: Callable[[str], Dice], kinds: Sequence[type[Fault]]) -> li
 def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
     """Convert a kind of fault to a planned fault of maximum strength. A planned fault is returned unchanged."""
     return wanted if isinstance(wanted, PlannedFault) else PlannedFault(wanted)
+
+
+def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:
+    """The smallest useful cluster for these faults. A traitor must be a minority, and with PBFT less than a third."""
+    if not any(issubclass(as_planned(each).kind, (*TRAITOR_FAULTS, SignedLies)) for each in plans):
+        return 1
+    return 4 if consensus.signs else 3
 
 
 def create_faults(dice: Callable[[str], Dice], plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:

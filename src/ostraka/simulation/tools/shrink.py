@@ -16,8 +16,9 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from ostraka.simulation.faults.fault_plan import min_nodes
 from ostraka.simulation.tools.scenario import MINUTE, TIME_STEP, Scenario
-from ostraka.simulation.tools.sweep import Result, run
+from ostraka.simulation.tools.sweep import Result, run, world_of
 from ostraka.simulation.tools.trace import Cut, Died, Event, FaultInjected, Lost, Paused, RoleEntered, to_text
 
 SEEDS_TRIED: Final = 20
@@ -80,7 +81,8 @@ class Shrinker:
             self._try_seeds(seeds, faults=tuple(left))
 
     def _take_fewer_nodes(self) -> None:
-        next((nodes for nodes in range(1, self.best.nodes) if self._try_seeds(SEEDS_TRIED, nodes=nodes)), None)
+        fewest = min_nodes(self.best.faults, world_of(self.best.scenario).consensus)
+        next((nodes for nodes in range(fewest, self.best.nodes) if self._try_seeds(SEEDS_TRIED, nodes=nodes)), None)
 
     def _leave_out(self, elements: Callable[[], list[T]], without: Callable[[set[T]], dict[str, object]]) -> None:
         """Try to leave out halves of the list, then quarters, and so on down to single elements."""

@@ -18,7 +18,7 @@ class Settings(msgspec.Struct, frozen=True):
 
     heartbeat: Duration = 100 * MILLISECOND  # The interval of an idle leader's heartbeats.
     election_timeout: Duration = 1000 * MILLISECOND  # The minimum; each timeout is drawn from once to twice this.
-    tell_within: Duration = 2 * MILLISECOND  # The maximum delay until followers learn of a commit.
+    tell_within: Duration = 2 * MILLISECOND  # The maximum delay until undelayed followers learn of a commit.
     linger: Duration = 4 * MILLISECOND  # The maximum wait of requests for their batch while another is in progress.
     max_entry: int = 1 << 20  # The maximum size of an entry's requests; a larger request has an entry of its own.
     max_append: int = 4 << 20  # The maximum size of the entries in one message.

@@ -65,6 +65,21 @@ def test_a_follower_that_has_become_faster_replaces_the_other():
     assert list(propose(lone)) == [3]
 
 
+def test_answers_to_heartbeats_do_not_count_as_speed():
+    """They don't wait for the follower's disk."""
+    lone = streaming(3, 2)
+    lone.wake()
+    answer_in_order(lone, 2, 3)
+    assert propose(lone) == {3: [3]}
+
+
+def test_no_delay_is_much_longer_than_a_heartbeat_interval():
+    lone = streaming(2, 3, heartbeat=MILLISECOND)
+    assert propose(lone, later=MILLISECOND // 2) == {2: [3]}
+    lone.acknowledge(2)
+    assert propose(lone, later=MILLISECOND // 2) == {2: [4], 3: [3, 4]}
+
+
 @pytest.mark.parametrize("settings", [{}, {"follower_delay": 0}])
 def test_all_followers_get_an_entry_after_a_pause(settings):
     lone = streaming(2, 3, **settings)
@@ -149,11 +164,13 @@ def test_a_follower_that_can_get_no_entries_still_gets_heartbeats(settings, even
         assert lone.now - contact_at < 2 * DEFAULT.heartbeat
 
 
-def test_entries_are_not_compacted_before_a_delayed_follower_has_got_them():
+@pytest.mark.parametrize("before", [[], [Receive(3, AskRead(1, 7, 1))]], ids=["still delayed", "delay just ended"])
+def test_entries_are_not_compacted_before_a_delayed_follower_has_got_them(before):
     lone = streaming(2, 3, tail=1, compact_every=1)
     for _ in range(4):
         propose(lone)
         lone.acknowledge(2)
-    lone.do(Applied(6, 6))
-    lone.wake()
+    lone.do(*before, Applied(6, 6))
+    if not before:
+        lone.wake()
     assert sent(lone)[3] == [3, 4, 5, 6]

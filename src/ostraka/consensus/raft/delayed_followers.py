@@ -10,16 +10,16 @@ Safety does not depend on this module, because it only delays messages. The dela
 
 - No new entry follows within `Settings.follower_delay`, for example because one of the fastest followers has failed.
 - A new entry comes after `Settings.send_to_all_every`. All followers get it, and their answers show which are fastest.
-- A heartbeat is due.
+- The leader sends heartbeats, for example to confirm reads or to announce the last commit.
 
-So an entry is delayed by at most the sum of these two settings.
+So an entry is delayed by at most the sum of these two settings. The heartbeat interval limits each of them.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ostraka.consensus.raft.roles import Leader
+from ostraka.consensus.raft.roles import Leader, Progress
 from ostraka.model.ids import NodeId
 
 if TYPE_CHECKING:
@@ -35,12 +35,13 @@ def on_client_of(replica: Replica, role: Leader, node: NodeId) -> None:
 
 def on_new_entries(replica: Replica, role: Leader) -> None:
     """Decide which followers get the new entries later."""
+    settings = replica.settings
     if replica.now < min(role.delayed_until, role.send_to_all_at):
         role.delayed = unneeded_followers(replica, role)
     else:
         role.delayed.clear()
-        role.send_to_all_at = replica.now + replica.settings.send_to_all_every
-    role.delayed_until = replica.now + replica.settings.follower_delay
+        role.send_to_all_at = replica.now + min(settings.send_to_all_every, settings.heartbeat)
+    role.delayed_until = replica.now + min(settings.follower_delay, settings.heartbeat)
 
 
 def unneeded_followers(replica: Replica, role: Leader) -> set[NodeId]:
@@ -48,11 +49,10 @@ def unneeded_followers(replica: Replica, role: Leader) -> set[NodeId]:
 
     A follower counts as faster if it has acknowledged more entries, or the same entries earlier.
     """
-    # Other followers can't help with this commit. They also need heartbeats, which delayed followers don't get.
     ready = [
-        (-progress.match, progress.last_contact, peer)
+        (-progress.match, progress.matched_at, peer)
         for peer, progress in role.progress.items()
-        if not progress.probing and progress.next > replica.log.evicted.index and progress.may_send(replica.settings)
+        if is_ready(replica, progress)
     ]
     fastest, unneeded = {replica.id}, set()
     for _, _, peer in sorted(ready):
@@ -61,3 +61,11 @@ def unneeded_followers(replica: Replica, role: Leader) -> set[NodeId]:
         elif replica.now >= role.progress[peer].has_clients_until:
             unneeded.add(peer)
     return unneeded
+
+
+def is_ready(replica: Replica, progress: Progress) -> bool:
+    """Return whether this follower could get new entries now.
+
+    If not, it can't help with the next commit. It is not delayed either, because delayed followers get no heartbeats.
+    """
+    return not progress.probing and progress.next > replica.log.evicted.index and progress.may_send(replica.settings)

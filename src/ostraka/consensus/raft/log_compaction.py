@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ostraka.consensus import log_recovery
-from ostraka.consensus.raft import leader_lease, membership
+from ostraka.consensus.raft import delayed_followers, leader_lease, membership
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Appended, Installed, SnapshotOffer
 from ostraka.consensus.raft.roles import Leader, Stopped
@@ -34,8 +34,10 @@ def on_applied(replica: Replica, event: Applied) -> None:
         return
     settings = replica.settings
     upto = compactable(replica.log, replica.flushed, settings)
-    if (role := replica.leading) is not None and role.delayed:  # However short the tail is, a delay causes no snapshot.
-        upto = min([upto, *[progress.next - 1 for peer, progress in role.progress.items() if peer in role.delayed]])
+    if replica.leading is not None and upto > replica.log.base.index:
+        for progress in replica.leading.progress.values():
+            if delayed_followers.is_ready(replica, progress):  # A delay causes no snapshot, however short the tail is.
+                upto = min(upto, progress.next - 1)
     if upto - replica.log.base.index >= settings.compact_every or (
         replica.log.size > 2 * settings.tail_bytes and upto >= replica.log.first
     ):

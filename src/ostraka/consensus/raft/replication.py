@@ -188,7 +188,8 @@ def on_appended(replica: Replica, sender: NodeId, answer: Appended) -> None:
         if not answer.ok and answer.match <= progress.match:
             progress.match = 0  # The follower reports that it has lost acknowledged entries. The commit index stays.
     if answer.ok:
-        role.commit_check_due = role.commit_check_due or answer.match > progress.match
+        if answer.match > progress.match:
+            role.commit_check_due, progress.matched_at = True, replica.now
         progress.matches(answer.match)
         progress.probing = progress.awaiting = False
     elif is_stale(progress, answer.match):

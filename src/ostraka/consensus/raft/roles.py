@@ -62,6 +62,7 @@ class Progress:
     next: Index
     last_contact: Instant
     match: Index = 0
+    matched_at: Instant = 0  # The time when `match` last advanced.
     probing: bool = True
     awaiting: bool = False  # A probe was sent and is not answered yet.
     round: int = 0  # The last read round that the member acknowledged.

@@ -1,10 +1,11 @@
 """Compares the CPU time of a put in a small cluster with that in a cluster with more keys, watchers or members.
 
-    build/compiled/bin/python benchmarks/growth.py keys|watchers|members [--size N] [--rounds 30]
+    build/compiled/bin/python benchmarks/growth.py keys|watchers|members [--size N] [--rounds 90]
 
 Both clusters run all the time. In each round, 64 callers overwrite random keys in one cluster, and then in the other.
-So changes of the machine's speed affect both alike. The CPU time includes all work between the rounds, such as
-RocksDB's compactions. It excludes the warm-up rounds, and the time that a large table then needs to fill its index.
+So changes of the machine's speed affect both alike. The CPU time includes the work between the rounds, such as
+RocksDB's compactions, but not the usual work of idle members. It also excludes the warm-up rounds, and the time that a
+large table then needs to fill its index.
 
 The small cluster has three members, 10,000 keys and one watcher of another key.
 
@@ -18,21 +19,22 @@ import argparse
 import asyncio
 import signal
 import time
-from contextlib import AsyncExitStack
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack
 from dataclasses import dataclass, replace
 from itertools import chain
 
 from filling import VALUES
-from versus.cluster import Cluster, healthy, launch, metrics_text
-from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, build
+from versus.cluster import Cluster, healthy, launch
+from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, Measurement, build, take_turns
 from versus.main import FIRST_LOAD, bench_directory, find_ostraka, positive_int, stop_on_signal
-from versus.usage import await_idle, cpu_us, describe_machine, memory_kib
+from versus.report import Sample
+from versus.usage import await_idle, describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Put
 from ostraka.storage.rocks_store import MISSES_BEFORE_INDEX
 
 SIZES = {"keys": 10_000_000, "watchers": 1000, "members": 7}
-ROUND_SECONDS = 3.0
+ROUND_SECONDS = 1.0
 WARMUP_PUTS = 3 * MISSES_BEFORE_INDEX
 PUTS_PER_TRANSACTION = 100
 FILLING_CALLERS = 8
@@ -71,28 +73,23 @@ class Loaded:
         async for _ in self._client.watch(f"other/{number}"):
             pass
 
-    async def run_round(self) -> None:
-        sample = await asyncio.to_thread(self._driver.measure, "ostraka", FIRST_LOAD, 1, self._nodes)
-        if sample.void:
-            raise LoadFailed(sample.void)
+    def measurement(self) -> AbstractContextManager[Measurement]:
+        return self._driver.start("ostraka", FIRST_LOAD, 1, self._nodes)
+
+    async def run_round(self) -> int:
+        """Returns the number of puts."""
+        return puts_of(await asyncio.to_thread(self._driver.measure, "ostraka", FIRST_LOAD, 1, self._nodes))
 
     async def warm_up(self) -> None:
         """Put until a large table has created its index, and wait until it has filled it."""
-        for node in self._nodes:
-            metrics_text(node)  # The first request loads the HTTP/1.1 server, which would disturb a round.
-        first, _ = await self.usage()
-        while (await self.usage())[0] < first + WARMUP_PUTS:
-            await self.run_round()
+        puts = 0
+        while puts < WARMUP_PUTS:
+            puts += await self.run_round()
         await self.await_idle()
 
     async def await_idle(self) -> None:
         """Wait until the members have applied all puts, filled their indexes, and finished their compactions."""
         await asyncio.to_thread(await_idle, self._nodes, 1.0)
-
-    async def usage(self) -> tuple[int, int]:
-        """The number of writes so far, and the CPU time of all members in µs."""
-        revision = (await self._client.put("revision", b"")).revision
-        return revision, sum(cpu_us(node.process.pid) for node in self._nodes)
 
     async def restart_seconds(self) -> float:
         """Kill the last member after a round of puts. Returns the time from its start until it is healthy."""
@@ -124,17 +121,16 @@ async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
     return loaded
 
 
-async def alternate(cases: list[list[Loaded]], rounds: int) -> None:
-    """Load one case after the other, and all clusters of a case at once. Every second round has the reverse order."""
-    for number in range(rounds):
-        for clusters in reversed(cases) if number % 2 else cases:
-            await asyncio.gather(*(each.run_round() for each in clusters))
+def puts_of(sample: Sample) -> int:
+    """The number of all puts in this sample. Raises LoadFailed if it is void."""
+    if sample.void or sample.load is None:
+        raise LoadFailed(sample.void)
+    return sample.load.answered
 
 
-async def usage(clusters: list[Loaded]) -> tuple[int, int]:
-    """The sum of `Loaded.usage` of these clusters."""
-    found = [await each.usage() for each in clusters]
-    return sum(writes for writes, _ in found), sum(cpu for _, cpu in found)
+def alternate(cases: list[list[Loaded]], rounds: int) -> list[list[Sample]]:
+    with ExitStack() as stack:
+        return take_turns([[stack.enter_context(each.measurement()) for each in case] for case in cases], rounds)
 
 
 async def compare(large: Shape, rounds: int) -> None:
@@ -148,14 +144,11 @@ async def compare(large: Shape, rounds: int) -> None:
         cases = [[await start(shape, driver, stack) for shape in case] for case in shapes]
         for each in chain(*cases):
             await each.warm_up()
-        before = [await usage(clusters) for clusters in cases]
-        await alternate(cases, rounds)
         costs = []
-        for clusters, (first, began) in zip(cases, before, strict=True):
-            last, ended = await usage(clusters)
-            shape, memory = clusters[0].shape, clusters[0].memory_mib()
-            costs.append((ended - began) / (last - first) / shape.members)
-            print(f"{len(clusters)} x {shape}: {last - first:,} puts, {costs[-1]:.1f} µs per member, {memory} MiB")
+        for clusters, samples in zip(cases, await asyncio.to_thread(alternate, cases, rounds), strict=True):
+            shape, memory, puts = clusters[0].shape, clusters[0].memory_mib(), sum(map(puts_of, samples))
+            costs.append(sum(sum(sample.node_cpu_us) for sample in samples) / puts / shape.members)
+            print(f"{len(clusters)} x {shape}: {puts:,} puts, {costs[-1]:.1f} µs per member, {memory} MiB")
             if len(costs) > 1:
                 print(
                     f"    The larger cluster needs {costs[0] / costs[-1]:.2f} times this CPU time per member and put."
@@ -168,7 +161,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("more", choices=SIZES, help="what the larger cluster has more of")
     parser.add_argument("--size", type=positive_int, help=f"number of keys, watchers or members; by default {SIZES}")
-    parser.add_argument("--rounds", type=positive_int, default=30, help=f"rounds of {ROUND_SECONDS:.0f} seconds (30)")
+    parser.add_argument("--rounds", type=positive_int, default=90, help=f"rounds of {ROUND_SECONDS:.0f} s (90)")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, stop_on_signal)
     asyncio.run(compare(Shape(**{options.more: options.size or SIZES[options.more]}), options.rounds))

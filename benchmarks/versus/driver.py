@@ -7,9 +7,11 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from typing import NamedTuple
@@ -18,13 +20,15 @@ import msgspec
 
 from versus.cluster import Node
 from versus.report import LoadResult, Row, Sample, why_void
-from versus.usage import await_idle, node_cpu_us, usage_of
+from versus.usage import await_idle, idle_cpu_us_per_second, node_cpu_us, usage_of
 
 SOURCE = Path(__file__).resolve().parent.parent / "load"
 KEYS = 10_000
 VALUE_BYTES = 256
 MAX_TOTAL_BYTES = 64 << 20  # Limits the total size of all values: there are fewer keys if values are large.
 ELECTS_WITHIN = 10.0
+IDLE_CHECK_SECONDS = 0.1
+POSTPONED_WITHIN = 1.0  # Seconds. Ostraka checks once a second whether a flush is due.
 
 NO_GO = """\
 The load program is written in Go, on etcd's own client, and no `go` was found in PATH or /usr/local/go/bin.
@@ -144,27 +148,39 @@ class Measurement:
         self._output = ""  # The last line of the load program.
         self._await_pause()
         self._before = tuple(usage_of(nodes))
-        self._cpu_us = [0] * len(nodes)
+        self._busy_seconds = 0.0  # The duration of all slices.
+        self._idle_cpu: Sequence[float] = [0.0] * len(nodes)
+        self._began_at, self._began_cpu = time.monotonic(), list(map(node_cpu_us, nodes))
 
-    def run_slice(self, idle_seconds: float = 0) -> None:
-        """Run the load once. With `idle_seconds`, the nodes' CPU time also counts until they are idle for so long."""
+    def measure_idle_cpu(self) -> None:
+        """Call this before the first slice, if there will be pauses. The nodes' usual idle work will not count."""
+        self._idle_cpu = idle_cpu_us_per_second(self._nodes)
+        self._began_at, self._began_cpu = time.monotonic(), list(map(node_cpu_us, self._nodes))
+
+    def run_slice(self) -> None:
+        """Run the load once."""
         assert self._load.stdin is not None
-        began = list(map(node_cpu_us, self._nodes))
+        began_at = time.monotonic()
         with suppress(BrokenPipeError):  # The load program has failed, which `finish` reports.
             self._load.stdin.write(b"\n")
         self._await_pause()
-        if idle_seconds:
-            await_idle(self._nodes, idle_seconds)
-        for place, node in enumerate(self._nodes):
-            self._cpu_us[place] += node_cpu_us(node) - began[place]
+        self._busy_seconds += time.monotonic() - began_at
+
+    def await_idle(self) -> None:
+        await_idle(self._nodes, IDLE_CHECK_SECONDS)
 
     def finish(self) -> Sample:
         """The result of all slices. A failed reply or an election makes it void."""
+        paused = time.monotonic() - self._began_at - self._busy_seconds
+        cpu = tuple(
+            node_cpu_us(node) - began - round(idle * paused)
+            for node, began, idle in zip(self._nodes, self._began_cpu, self._idle_cpu, strict=True)
+        )
         last = self._load.communicate()[0].decode() or self._output
         if self._load.returncode != 0:
             return self._new_sample(None, void=f"the load program failed: {last.strip()}")
         load = msgspec.json.decode(last, type=LoadResult)
-        sample = self._new_sample(load, self._before, tuple(usage_of(self._nodes)), tuple(self._cpu_us))
+        sample = self._new_sample(load, self._before, tuple(usage_of(self._nodes)), cpu)
         reason = why_void(self._row, load, sample.wal_syncs)
         if not reason and not self._has_same_leader():
             reason = "the leader changed while it ran"
@@ -177,6 +193,24 @@ class Measurement:
             if line == b"paused\n":
                 return
             self._output = line.decode()
+
+
+def take_turns(cases: Sequence[Sequence[Measurement]], slices: int) -> list[list[Sample]]:
+    """Run a slice of one case after the other. The measurements of a case run at once. Returns their samples.
+
+    The order is reversed after each turn of all cases. A cluster's CPU time includes the work that it postpones to the
+    pauses, such as flushes and compactions.
+    """
+    everything = list(chain(*cases))
+    with ThreadPoolExecutor(len(everything)) as threads:
+        list(threads.map(Measurement.measure_idle_cpu, everything))
+        for number in range(slices):
+            for case in reversed(cases) if number % 2 else cases:
+                list(threads.map(Measurement.run_slice, case))
+                list(threads.map(Measurement.await_idle, case))
+        time.sleep(POSTPONED_WITHIN)
+        list(threads.map(Measurement.await_idle, everything))
+    return [[measurement.finish() for measurement in case] for case in cases]
 
 
 def build(directory: Path) -> Path:

@@ -2,8 +2,8 @@
 
 Each round starts a new cluster of each system, and writes every key once. If this Python has the compiled build, the
 uncompiled Ostraka of .venv is a third system. The clusters take turns in short slices of load, so changes of the
-machine's speed affect all alike. The CPU time of a slice counts until its cluster is idle again, so it includes work
-that the nodes postpone. All clusters sync their logs to a real disk, and the report counts the syncs. A row is void if
+machine's speed affect all alike. The CPU time includes the work that nodes postpone to their pauses, but not their
+usual idle work there. All clusters sync their logs to a real disk, and the report counts the syncs. A row is void if
 one reply failed.
 """
 
@@ -24,7 +24,7 @@ from pathlib import Path
 from types import FrameType
 
 from versus.cluster import Cluster, ClusterFailed, System
-from versus.driver import KEYS, VALUE_BYTES, Driver, LoadFailed, Missing, build
+from versus.driver import IDLE_CHECK_SECONDS, KEYS, VALUE_BYTES, Driver, LoadFailed, Missing, build, take_turns
 from versus.report import (
     ETCD,
     OSTRAKA,
@@ -52,7 +52,6 @@ FIRST_LOAD_SECONDS = 5.0
 part of the results."""
 
 SYNC_CHECK_SECONDS = 3.0
-IDLE_CHECK_SECONDS = 0.1
 
 LARGE_QUOTA = "--quota-backend-bytes", str(32 << 30)
 """By default, etcd refuses puts when it has 2 GiB of data."""
@@ -246,18 +245,16 @@ def measure_all(
 
 
 def measure_row(row: Row, round_: int, slices: int, running: Sequence[tuple[Cluster, Driver]]) -> list[Sample]:
-    """Let the clusters take turns, in an order that is reversed after each turn of all."""
     with ExitStack() as stack:
-        measurements = [
-            stack.enter_context(driver.start(cluster.system.name, row, round_, cluster.nodes))
+        cases = [
+            [stack.enter_context(driver.start(cluster.system.name, row, round_, cluster.nodes))]
             for cluster, driver in running
         ]
-        for number in range(slices):
-            for measurement in reversed(measurements) if number % 2 else measurements:
-                measurement.run_slice(IDLE_CHECK_SECONDS)
-        for cluster, _ in running:
-            cluster.check()
-        return [measurement.finish() for measurement in measurements]
+        try:
+            return [sample for (sample,) in take_turns(cases, slices)]
+        finally:
+            for cluster, _ in running:
+                cluster.check()  # If a node has ended, its log explains more than any other error.
 
 
 def describe(sample: Sample) -> str:

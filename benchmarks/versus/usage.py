@@ -15,6 +15,7 @@ from pathlib import Path
 from versus.cluster import ClusterFailed, Node, metrics_text
 
 MAX_IDLE_CPU_US = 50_000  # CPU time of an idle node in a second.
+IDLE_INTERVAL = 0.2  # Seconds: a multiple of the heartbeat interval.
 IDLE_WITHIN = 3600.0  # Seconds. Filling the index of a large table takes minutes.
 # File systems in memory. Syncs cost nothing there, because all data are lost at power-off.
 IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
@@ -95,6 +96,16 @@ def await_idle(nodes: Sequence[Node], seconds: float) -> None:
         if sum(map(node_cpu_us, nodes)) - before < MAX_IDLE_CPU_US * seconds * len(nodes):
             return
     raise ClusterFailed(f"the nodes were still busy {IDLE_WITHIN:.0f} s after their load had ended")
+
+
+def idle_cpu_us_per_second(nodes: Sequence[Node]) -> list[float]:
+    """The CPU time of each idle node. It is the median of short intervals, so it excludes occasional work."""
+    intervals = []
+    for _ in range(5):
+        before = list(map(node_cpu_us, nodes))
+        time.sleep(IDLE_INTERVAL)
+        intervals.append([node_cpu_us(node) - began for node, began in zip(nodes, before, strict=True)])
+    return [statistics.median(used) / IDLE_INTERVAL for used in zip(*intervals, strict=True)]
 
 
 def memory_kib(pid: int) -> tuple[int, int]:

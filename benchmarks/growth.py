@@ -4,8 +4,8 @@
 
 Both clusters run all the time. In each round, 64 callers overwrite random keys in one cluster, and then in the other.
 So changes of the machine's speed affect both alike. The CPU time includes the work between the rounds, such as
-RocksDB's compactions, but not the usual work of idle members. It also excludes the warm-up rounds, and the time that a
-large table then needs to fill its index.
+RocksDB's compactions, but not the work that idle members do anyway. It also excludes the warm-up rounds, and the time
+that a large table then needs to fill its index.
 
 The small cluster has three members, 10,000 keys and one watcher of another key.
 
@@ -77,7 +77,7 @@ class Loaded:
         return self._driver.start("ostraka", FIRST_LOAD, 1, self._nodes)
 
     async def run_round(self) -> int:
-        """Returns the number of puts."""
+        """Run one round of load. Returns the number of puts."""
         return puts_of(await asyncio.to_thread(self._driver.measure, "ostraka", FIRST_LOAD, 1, self._nodes))
 
     async def warm_up(self) -> None:
@@ -122,7 +122,7 @@ async def start(shape: Shape, driver: Driver, stack: AsyncExitStack) -> Loaded:
 
 
 def puts_of(sample: Sample) -> int:
-    """The number of all puts in this sample. Raises LoadFailed if it is void."""
+    """The number of puts in this sample, including warm-ups. Raises LoadFailed if the sample is void."""
     if sample.void or sample.load is None:
         raise LoadFailed(sample.void)
     return sample.load.answered

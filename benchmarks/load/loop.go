@@ -48,7 +48,7 @@ var kinds = map[string]kind{
 
 type report struct {
 	Operations  int     `json:"operations"` // Answered within the measured time.
-	Answered    int     `json:"answered"`   // Also before and after the measured time.
+	Answered    int     `json:"answered"`   // All answered requests, including those outside the measured time.
 	Seconds     float64 `json:"seconds"`
 	P50         int64   `json:"p50_us"`
 	P90         int64   `json:"p90_us"`
@@ -123,7 +123,7 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	return summary(callers, result, failure), nil
 }
 
-// runSlice runs the callers for the warm-up and the measured time, and adds this time to the result.
+// runSlice runs the callers for the warm-up and the measured time, and adds the measured time to the result.
 func (l *loop) runSlice(callers []*caller, result *report) error {
 	l.phase.Store(warming)
 	var running sync.WaitGroup
@@ -199,7 +199,7 @@ func (c *caller) run(l *loop) {
 	}
 }
 
-// count records a request that was answered after this time.
+// count records an answered request and its latency.
 func (c *caller) count(l *loop, took time.Duration) {
 	c.answered++
 	switch l.phase.Load() {

@@ -13,8 +13,9 @@
 //
 // It collects its garbage four times less often than Go does by itself, so that more of the machine is the servers'.
 //
-// A closed loop runs in slices, so that several clusters can take turns. It prints "paused" and waits for a line on
-// stdin, then warms up, measures, and pauses again. At the end of stdin it reports on all slices together.
+// A closed loop runs in slices (short periods of load), so that several clusters can take turns. It prints "paused"
+// and waits for a line on stdin. Each line starts one slice: the loop warms up, measures, and pauses again. When stdin
+// is closed, it prints one report for all slices.
 //
 // A watch prints "measuring" and "measured" when its measured time begins and ends.
 package main

@@ -132,7 +132,7 @@ class Driver:
 
 
 class Measurement:
-    """One row on one cluster. The load runs in slices, and between them other clusters can be measured."""
+    """One row on one cluster. The load runs in short slices, so other clusters can be measured in the pauses."""
 
     def __init__(
         self,
@@ -153,12 +153,12 @@ class Measurement:
         self._began_at, self._began_cpu = time.monotonic(), list(map(node_cpu_us, nodes))
 
     def measure_idle_cpu(self) -> None:
-        """Call this before the first slice, if there will be pauses. The nodes' usual idle work will not count."""
+        """Measure the idle nodes' CPU use, which `finish` subtracts for the pauses. Call it before the first slice."""
         self._idle_cpu = idle_cpu_us_per_second(self._nodes)
         self._began_at, self._began_cpu = time.monotonic(), list(map(node_cpu_us, self._nodes))
 
     def run_slice(self) -> None:
-        """Run the load once."""
+        """Run one slice of load."""
         assert self._load.stdin is not None
         began_at = time.monotonic()
         with suppress(BrokenPipeError):  # The load program has failed, which `finish` reports.
@@ -196,10 +196,10 @@ class Measurement:
 
 
 def take_turns(cases: Sequence[Sequence[Measurement]], slices: int) -> list[list[Sample]]:
-    """Run a slice of one case after the other. The measurements of a case run at once. Returns their samples.
+    """Run the cases in turn, one slice at a time. The measurements of a case run in parallel. Returns their samples.
 
-    The order is reversed after each turn of all cases. A cluster's CPU time includes the work that it postpones to the
-    pauses, such as flushes and compactions.
+    After every case has run a slice, the order is reversed. A cluster's CPU time includes the postponed work that it
+    does in the pauses, such as flushes and compactions.
     """
     everything = list(chain(*cases))
     with ThreadPoolExecutor(len(everything)) as threads:

@@ -1,10 +1,10 @@
 """Compares Ostraka with etcd on this machine, with equal numbers of nodes and etcd's Go client. See `run.py --help`.
 
 Each round starts a new cluster of each system, and writes every key once. If this Python has the compiled build, the
-uncompiled Ostraka of .venv is a third system. The clusters take turns in short slices of load, so changes of the
-machine's speed affect all alike. The CPU time includes the work that nodes postpone to their pauses, but not their
-usual idle work there. All clusters sync their logs to a real disk, and the report counts the syncs. A row is void if
-one reply failed.
+uncompiled Ostraka of .venv is a third system. The clusters take turns in short periods of load, called slices, so
+changes of the machine's speed affect all alike. The CPU time includes postponed work that nodes do between their
+slices, but not the work that idle nodes do anyway. All clusters sync their logs to a real disk, and the report counts
+the syncs. A row is void if one reply failed.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=positive_int, default=5, help="how often each system runs all rows (5)")
     parser.add_argument("--seconds", type=positive, default=3.0, help="measured time of a row (3)")
-    parser.add_argument("--slices", type=positive_int, default=6, help="number of slices of this time (6)")
+    parser.add_argument("--slices", type=positive_int, default=6, help="slices that --seconds is split into (6)")
     parser.add_argument("--warmup", type=positive, default=0.1, help="seconds of load before each slice (0.1)")
     parser.add_argument("--rows", type=parse_rows, default=ROWS, help="such as put-1,txn-64: what N callers do")
     parser.add_argument("--members", type=positive_int, default=3, help="nodes of each system (3)")
@@ -223,7 +223,7 @@ def commit() -> str:
 def measure_all(
     options: argparse.Namespace, systems: Sequence[System], driver: Driver, directory: Path, checks: list[str]
 ) -> Iterator[Sample]:
-    """Measure each row on all systems, in every round on new clusters."""
+    """Measure each row on all systems. Every round starts new clusters."""
     settings = dict.fromkeys(row.setting for row in options.rows)
     for round_, setting in product(range(1, options.rounds + 1), settings):
         progress(f"round {round_} of {options.rounds}: starting the clusters{setting and f' with {setting}'}")
@@ -254,7 +254,7 @@ def measure_row(row: Row, round_: int, slices: int, running: Sequence[tuple[Clus
             return [sample for (sample,) in take_turns(cases, slices)]
         finally:
             for cluster, _ in running:
-                cluster.check()  # If a node has ended, its log explains more than any other error.
+                cluster.check()  # If a node has exited, its log is more useful than any other error.
 
 
 def describe(sample: Sample) -> str:

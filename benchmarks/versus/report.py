@@ -76,7 +76,7 @@ class Sample:
         return self.load.operations / self.load.seconds
 
     def per_operation(self, total: float) -> float:
-        """The share of one request in a total of the nodes."""
+        """Divide a total, such as the nodes' CPU time, by the number of answered requests."""
         assert self.load is not None
         return total / self.load.answered
 

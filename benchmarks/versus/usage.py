@@ -99,7 +99,7 @@ def await_idle(nodes: Sequence[Node], seconds: float) -> None:
 
 
 def idle_cpu_us_per_second(nodes: Sequence[Node]) -> list[float]:
-    """The CPU time of each idle node. It is the median of short intervals, so it excludes occasional work."""
+    """Each idle node's CPU time in µs per second. The median of short intervals excludes occasional work."""
     intervals = []
     for _ in range(5):
         before = list(map(node_cpu_us, nodes))

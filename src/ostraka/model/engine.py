@@ -34,7 +34,8 @@ class Settings(msgspec.Struct, frozen=True):
     tail_bytes: int = 64 << 20  # The maximum size of these entries. The log is compacted at twice this size.
     compact_every: int = 1000  # The minimum number of entries that one compaction removes.
     checkpoint_every: int = 128  # PBFT's K: entries between two checkpoints. Equal on all members.
-    # Raft: followers that no quorum needs get an entry later, if it follows the last one within this time; 0: never.
+    # Raft: if an entry follows the previous one within this time, followers outside the fastest quorum get it later.
+    # 0: followers are never delayed.
     follower_delay: Duration = 4 * MILLISECOND
     send_to_all_every: Duration = 8 * MILLISECOND  # Raft: after this time, the next entry is not delayed.
 

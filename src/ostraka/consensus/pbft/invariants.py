@@ -105,7 +105,7 @@ class OneState:
 
 
 class NoIdlePrimary:
-    """No replica is a backup in a view whose primary it is. It would wait for its own proposals. (§4.4)"""
+    """The primary of a view is never a backup in that view, or it would wait for its own proposals. (§4.4)"""
 
     def observe(self, replica: Replica) -> None:
         assert not (isinstance(replica.role, Backup) and replica.leader == replica.id), (

@@ -1,4 +1,4 @@
-"""Delayed followers: while entries follow each other quickly, only the fastest quorum gets each of them at once.
+"""Delayed followers: when entries come in quick succession, only the fastest quorum gets each one immediately.
 
 Follows:  Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian Parliaments" (SOSP '13): a "thrifty"
           leader sends only to a quorum. Ongaro's thesis §10.2.2 (batching).
@@ -9,10 +9,11 @@ Evidence: tests/consensus/raft/test_delayed_followers.py.
 Safety does not depend on this module, because it only delays messages. The delay ends in these cases:
 
 - No new entry follows within `Settings.follower_delay`, for example because one of the fastest followers has failed.
-- A new entry comes after `Settings.send_to_all_every`. All followers get it, and their answers show which are fastest.
+- A new entry comes, and `Settings.send_to_all_every` has passed since a new entry was last sent to all followers
+  immediately. All followers get it, and their answers show which of them are fastest.
 - The leader sends heartbeats, for example to confirm reads or to announce the last commit.
 
-So an entry is delayed by at most the sum of these two settings. The heartbeat interval limits each of them.
+So an entry is delayed by at most the sum of these two settings. Each setting is capped at the heartbeat interval.
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ def unneeded_followers(replica: Replica, role: Leader) -> set[NodeId]:
 def is_ready(replica: Replica, progress: Progress) -> bool:
     """Return whether this follower could get new entries now.
 
-    If not, it can't help with the next commit. It is not delayed either, because delayed followers get no heartbeats.
+    A follower that is not ready can't help with the next commit. The leader does not delay it, because it would then
+    get no heartbeats.
     """
     return not progress.probing and progress.next > replica.log.evicted.index and progress.may_send(replica.settings)

@@ -111,7 +111,7 @@ def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
 
 
 def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:
-    """The smallest useful cluster for these faults. A traitor must be a minority, and with PBFT less than a third."""
+    """The minimum cluster size for these faults. Traitors must be a minority, and with PBFT less than a third."""
     if not any(issubclass(as_planned(each).kind, (*TRAITOR_FAULTS, SignedLies)) for each in plans):
         return 1
     return 4 if consensus.signs else 3

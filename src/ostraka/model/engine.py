@@ -37,7 +37,7 @@ class Settings(msgspec.Struct, frozen=True):
     # Raft: if an entry follows the previous one within this time, followers outside the fastest quorum get it later.
     # 0: followers are never delayed.
     follower_delay: Duration = 4 * MILLISECOND
-    send_to_all_every: Duration = 8 * MILLISECOND  # Raft: after this time, the next entry is not delayed.
+    send_to_all_every: Duration = 8 * MILLISECOND  # Raft: the interval between entries that go to all followers.
 
     def next_heartbeat(self, now: Instant) -> Instant:
         """The time of the next heartbeat: the multiple of the interval that is nearest to one interval from now.

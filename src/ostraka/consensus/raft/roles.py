@@ -68,7 +68,7 @@ class Progress:
     round: int = 0  # The last read round that the member acknowledged.
     loading: Token = 0  # The load from disk that the member waits for; 0: none.
     commit_sent: Index = 0  # The commit index that was last sent to the member.
-    has_clients_until: Instant = 0  # Until then, the member is not delayed.
+    has_clients_until: Instant = 0  # The member has active clients, and is not delayed, until this time.
     in_flight: deque[tuple[Index, int]] = field(default_factory=deque)  # The last index and the bytes of each message.
     in_flight_bytes: int = 0
 

@@ -122,11 +122,7 @@ class World:
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
         self._sequence = 0
         dice = self.dice("plan")
-        drawn_nodes = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(dice, 8)]
-        fewest = min_nodes(faults or (), consensus)
-        if nodes == 1 < fewest:
-            raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")
-        nodes = nodes or max(drawn_nodes, fewest)
+        nodes = _cluster_size(dice, consensus, nodes, min_nodes(faults or (), consensus))
         settings = settings or draw_settings(dice, self.dice, nodes if consensus.name == "multipaxos" else 0)
         config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, self.dice("pieces")))
         self._world_dice: Final = self.dice("world")
@@ -462,6 +458,14 @@ class World:
             removed = ", removed" if node in self.member_churn.removed else ""
             lines.append(f"  n{node}{removed}: {'down' if group is None else group.status()}")
         return "\n".join(lines)
+
+
+def _cluster_size(dice: Dice, consensus: Consensus, wanted: int, fewest: int) -> int:
+    """The wanted number of nodes. If that is 0, a drawn number that is at least `fewest`."""
+    drawn = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(dice, 8)]
+    if wanted == 1 and fewest > 1:
+        raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")
+    return wanted or max(drawn, fewest)
 
 
 def _name_of(workload: str | Callable[[World, Dice], Workload] | type) -> str:

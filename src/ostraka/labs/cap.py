@@ -22,7 +22,8 @@ from ostraka.model.ids import NodeId
 from ostraka.simulation.tools.trace import Note, Sink
 from ostraka.testing.cluster import ClusterUnderTest
 
-TIMEOUT: Final = 1.5  # Seconds until a client stops waiting for an answer.
+TIMEOUT: Final = 10.0  # Seconds until a client stops waiting for an answer. A busy disk can take several.
+CUT_OFF_TIMEOUT: Final = 1.5  # The same at a member that is cut off, where some answers never come.
 MERGE_TIMEOUT: Final = 30.0  # Seconds.
 GILBERT_LYNCH: Final = "Gilbert and Lynch, Brewer's Conjecture, §3"
 
@@ -36,6 +37,7 @@ class RealCluster:
         self._members: Final = ClusterUnderTest(Path(self._directory.name))
         self._recording: Final = self._members.record(sink, "real members")
         self._answers: dict[tuple[str, NodeId], str] = {}  # The last answer of each member to each question.
+        self._cut_off: NodeId = 0
         self.nodes: Final = tuple(range(1, 1 + len(self._members.nodes)))
 
     def __enter__(self) -> RealCluster:
@@ -61,13 +63,16 @@ class RealCluster:
     def cut_off(self, node: NodeId) -> None:
         """Let this member exchange no messages with the others."""
         self._members.partition([self._members.nodes[node - 1]])
+        self._cut_off = node
 
     def heal(self) -> None:
         self._members.heal()
+        self._cut_off = 0
 
     def ask(self, node: NodeId, asks: str, call: Callable[[Client], Any]) -> str:
         """Let a client ask one member. Returns the answer, or the name of the error."""
-        with Client([self._members.nodes[node - 1].endpoint], timeout=TIMEOUT) as client:
+        timeout = CUT_OFF_TIMEOUT if node == self._cut_off else TIMEOUT
+        with Client([self._members.nodes[node - 1].endpoint], timeout=timeout) as client:
             self._recorder.observe(client, f"client at n{node}")
             try:
                 answer = _words(call(client))

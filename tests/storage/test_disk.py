@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from queue import SimpleQueue
 import pytest
 
 from ostraka.errors import DirectoryInUse
-from ostraka.storage.disk import MAX_QUICK_BYTES, QUICK, Done, ThreadDisk
+from ostraka.storage.disk import BLOCK, MAX_QUICK_BYTES, QUICK, Done, ThreadDisk
 from ostraka.storage.identity import Identity
 from ostraka.storage.log_directory import remember_log_directory
 from ostraka.storage.wal import Wal
@@ -371,26 +372,48 @@ def test_a_killed_process_loses_nothing_acknowledged(tmp_path: Path, loop: Loop)
 
 
 def test_a_reused_file_is_overwritten(disk: ThreadDisk) -> None:
-    old = disk.create("a")
-    disk.flush_dir("name")
-    old.append(b"old content")
-    old.flush("data")
-    old.close()
+    (disk.path / "a").write_bytes(b"o" * (BLOCK + 10))
     inode = (disk.path / "a").stat().st_ino
-    file = disk.create("a", size=1000, reuse=True)
+    file = disk.create("a", size=4 * BLOCK, reuse=True)
     disk.flush_dir("name")
     file.append(b"new")
     file.flush("data")
-    assert disk.read("a") == b"new content", "no zeros are written, because there is content to overwrite"
+    assert disk.read("a") == b"new".ljust(BLOCK, b"\0") + b"o" * 10, "zeros follow only up to the end of the block"
+    file.append(b"n" * BLOCK)
+    file.flush("data")
+    assert disk.read("a") == b"new" + b"n" * BLOCK + bytes(7), "these zeros don't make the file grow"
     file.append(b" and longer content")
     file.flush("data")
-    assert disk.read("a").rstrip(b"\0") == b"new and longer content"
+    assert disk.read("a").rstrip(b"\0") == b"new" + b"n" * BLOCK + b" and longer content"
     assert (disk.path / "a").stat().st_ino == inode
     missing = disk.create("b", reuse=True)
     missing.append(b"new")
     disk.flush_dir("name")
     missing.flush("data")
     assert disk.read("b") == b"new"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs posix_fadvise")
+@pytest.mark.parametrize("dsync", [getattr(os, "RWF_DSYNC", 0), 0], ids=["one call", "two calls"])
+def test_a_reused_file_is_not_read_from_the_disk(disk: ThreadDisk, dsync: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The files of a large table evict the spare file of the log from the kernel's cache."""
+
+    def bytes_read() -> int:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_inblock * 512
+
+    monkeypatch.setattr("ostraka.storage.disk._DSYNC", dsync)
+    with (disk.path / "a").open("wb", buffering=0) as old:
+        old.write(b"o" * 100 * BLOCK)
+        os.fsync(old.fileno())
+        os.posix_fadvise(old.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    file = disk.create("a", reuse=True)
+    disk.flush_dir("name")
+    before, batches = bytes_read(), [bytes([number]) * (BLOCK + 1) for number in range(1, 21)]
+    for batch in batches:
+        file.append(batch)
+        file.flush("data")
+    assert bytes_read() - before < len(batches) * BLOCK // 2  # Other threads may read a little.
+    assert disk.read("a").startswith(b"".join(batches))
 
 
 def test_a_moved_log_leaves_no_spare_file_behind(disk: ThreadDisk, tmp_path: Path) -> None:

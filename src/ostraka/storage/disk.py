@@ -121,7 +121,7 @@ class Disk(Files, Protocol):
         than growing. A reader then sees zeros after the end.
 
         With `reuse`, the disk may overwrite the content of an existing file, instead of writing zeros in advance. A
-        reader then sees remains of the old content after the end. The name of the existing file must have been synced.
+        reader then sees zeros or old content after the end. The name of the existing file must have been synced.
         """
 
     def load(self, name: str, offset: int, size: int, done: Loaded) -> None:
@@ -376,12 +376,15 @@ class _ThreadFile:
         if self._descriptor < 0:
             self._held.append(data)
             return
+        start, self._end = self._end, self._end + len(data)
+        is_overwrite = start < self._end <= self._allocated
+        if is_overwrite and self._reuse and len(data) <= MAX_QUICK_BYTES:  # Larger data takes too long to copy.
+            # The old content may have left the kernel's cache. Then the kernel would read a partly written block first.
+            data += _ZEROS[: min(-self._end % BLOCK, self._allocated - self._end)]
         try:
-            if data and self._end + len(data) <= self._allocated and _write_through(self._descriptor, data, self._end):
-                self._end += len(data)
+            if is_overwrite and _write_through(self._descriptor, data, start):
                 return
-            _write_all(self._descriptor, data, self._end)
-            self._end += len(data)
+            _write_all(self._descriptor, data, start)
             if self._allocated < self._end:
                 ahead = 0 if len(data) >= _LARGE_WRITE else _AHEAD
                 self._allocated = max(self._end, min(self._size, self._end + ahead))

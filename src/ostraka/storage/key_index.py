@@ -1,13 +1,13 @@
 """A compact hash table in memory, which saves itself as a log of rows. Its values are short: see `storage.indexed`.
 
 An entry is the salted hash of a key, the length of its value, and this value. The hash selects a page, and a bucket of
-that page. A page is one array of bytes, and doubles when one of its buckets is full. So the index needs no Python
+that page. A page is one range of bytes, and doubles when one of its buckets is full. So the index needs no Python
 object for each key, a lookup reads only one place in memory, and changes don't fragment the heap.
 
 The log has two kinds of records: lists of changed entries, and pages. The pages are written round-robin, at a rate that
 is proportional to the rate of changes. Once the log contains all pages, the oldest records are deleted whenever a page
-is written. So the cost of a change does not depend on the number of keys, and the log is only a little larger than the
-index.
+is written. So the cost of a change does not depend on the number of keys, and the log is about 1.5 times as large as
+the index's entries.
 
 Evidence: tests/storage/test_key_index.py.
 """
@@ -17,18 +17,17 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from hashlib import blake2s
-from mmap import MAP_PRIVATE, mmap
+from mmap import mmap
 from typing import Final
 
 import msgspec
 
+from ostraka.storage.index_pages import BUCKET_BYTES, END, IndexPages
+
 HASH_BYTES: Final = 12
 """Length of a key's hash in bytes. Among a billion keys, two have the same hash with a probability of 10^-11."""
 
-BUCKET_BYTES: Final = 1024
-"""Size of a bucket in bytes. A bucket contains its entries, then the byte `_END`, and then zeros."""
-
-PAGE_BYTES_PER_CHANGED_BYTE: Final = 4
+PAGE_BYTES_PER_CHANGED_BYTE: Final = 2
 """Bytes of pages that are written for each byte of changes. A higher value means fewer changes to replay at startup."""
 
 MAX_CHANGES_PER_RECORD: Final = 2000
@@ -36,7 +35,6 @@ MAX_CHANGES_PER_RECORD: Final = 2000
 _PAGE_OVERHEAD_BYTES: Final = 500  # The fixed cost of writing a row, expressed in bytes.
 _LENGTHS: Final = [bytes([length]) for length in range(256)]
 _VALUE: Final = HASH_BYTES + 1  # The offset of an entry's value.
-_END: Final = b"\1"
 
 _Page = tuple[int, list[memoryview]]
 """A page in the log: its number, and the entries of each bucket."""
@@ -46,13 +44,13 @@ _decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
 
 
 class _Found:
-    """An entry that a lookup has found, and its position in a page."""
+    """An entry that a lookup has found, and its position in memory."""
 
-    def __init__(self, key: bytes, name: bytes, value: bytes, page: mmap, at: int) -> None:
+    def __init__(self, key: bytes, name: bytes, value: bytes, memory: mmap, at: int) -> None:
         self.key: Final = key
         self.name: Final = name  # The hash of the key.
         self.value: Final = value
-        self.page: Final = page
+        self.memory: Final = memory
         self.at: Final = at
 
 
@@ -65,7 +63,7 @@ class KeyIndex:
         `salt` must be secret, so that no client can choose keys with the same bucket or hash.
         """
         self._new_hasher: Final = blake2s(salt, digest_size=HASH_BYTES).copy
-        self._pages: Final = [_new_page([b""]) for _ in range(pages)]
+        self._pages: Final = IndexPages(pages)
         self._changes: list[bytes] = []  # Entries changed since `take_records`. A removed key has no value.
         self._found: _Found | None = None  # The entry that the last `get` found. Any change clears it.
         self._bytes_due = 0  # Bytes of pages that are still to be written for earlier changes.
@@ -77,13 +75,12 @@ class KeyIndex:
     def get(self, key: bytes) -> bytes | None:
         """The value of this key, or None. Remembers the entry's position for `overwrite`."""
         name = self._hash(key)
-        page = self._pages[self._page_of(name)]
-        start = _bucket_start(len(page), name)
-        at = _find(page, name, start)
+        memory, start = self._pages.locate(self._page_of(name), _bucket_of(name))
+        at = _find(memory, name, start)
         if at < 0:
             self._found = None
             return None
-        self._found = found = _Found(key, name, _value_at(page, at), page, at)
+        self._found = found = _Found(key, name, _value_at(memory, at), memory, at)
         return found.value
 
     def overwrite(self, key: bytes, value: bytes) -> bytes | None:
@@ -95,9 +92,7 @@ class KeyIndex:
         if found is None or found.key != key:
             return None
         entry = found.name + _LENGTHS[len(value)] + value
-        if len(value) == len(found.value):
-            found.page[found.at : found.at + len(entry)] = entry
-        else:
+        if not _splice(found.memory, found.at, _VALUE + len(found.value), entry):
             self._store(found.name, entry)
         self._changes.append(entry)
         return found.value
@@ -119,10 +114,10 @@ class KeyIndex:
             entries = b"".join(changes[start : start + MAX_CHANGES_PER_RECORD])
             self._bytes_due += PAGE_BYTES_PER_CHANGED_BYTE * self._add_record(records, entries)
         while self._bytes_due > 0:
-            page = self._next_page, _buckets_of(self._pages[self._next_page])
+            page = self._next_page, self._pages.read(self._next_page)
             self._note_page(self._next_page, self._next_record)
             self._bytes_due -= _PAGE_OVERHEAD_BYTES + self._add_record(records, page)
-        if len(self._page_records) == len(self._pages):  # These pages contain all changes before the first of them.
+        if len(self._page_records) == self._pages.count:  # These pages contain all changes before the first of them.
             for number in range(self._first_record, self._page_records[0]):
                 records[number] = None
             self._first_record = self._page_records[0]
@@ -136,13 +131,13 @@ class KeyIndex:
 
     def _note_page(self, page: int, record: int) -> None:
         """Record this page as the newest page in the log."""
-        self._next_page = (page + 1) % len(self._pages)
+        self._next_page = (page + 1) % self._pages.count
         self._page_records.append(record)
-        if len(self._page_records) > len(self._pages):
+        if len(self._page_records) > self._pages.count:
             self._page_records.popleft()
 
     def _load(self, log: Iterable[tuple[int, bytes]]) -> None:
-        loaded = [False] * len(self._pages)
+        loaded = [False] * self._pages.count
         for number, record in log:
             if not self._next_record:
                 self._first_record = number
@@ -152,7 +147,7 @@ class KeyIndex:
                 self._repeat(content, loaded)
             else:
                 page, buckets = content
-                self._pages[page] = _new_page(buckets)
+                self._pages.write(page, buckets)
                 self._note_page(page, number)
                 loaded[page] = True
 
@@ -165,28 +160,18 @@ class KeyIndex:
 
     def _store(self, name: bytes, entry: bytes) -> bytes | None:
         """Add, replace or remove the entry with this hash. Returns its previous value."""
-        number = self._page_of(name)
-        page = self._pages[number]
-        start = _bucket_start(len(page), name)
-        stop = start + BUCKET_BYTES
-        at = _find(page, name, start)
+        page = self._page_of(name)
+        memory, start = self._pages.locate(page, _bucket_of(name))
+        at = _find(memory, name, start)
         if at < 0:
-            at = end = page.rfind(_END, start, stop)
-            before = None
+            at, before, length = memory.rfind(END, start, start + BUCKET_BYTES), None, 0
         else:
-            before = _value_at(page, at)
-            end = at + _VALUE + len(before)
-        new = entry if len(entry) > _VALUE else b""
-        if len(new) != end - at:  # The later entries of the bucket must move.
-            used = page.rfind(_END, end, stop) + 1
-            new += page[end:used]
-            if len(new) > stop - at:
-                self._pages[number] = _doubled(page)
-                return self._store(name, entry)
-            new = new.ljust(used - at, b"\0")
-            end = at + len(new)
-        page[at:end] = new
-        return before
+            before = _value_at(memory, at)
+            length = _VALUE + len(before)
+        if _splice(memory, at, length, entry if len(entry) > _VALUE else b""):
+            return before
+        self._pages.write(page, _doubled(self._pages.read(page)))
+        return self._store(name, entry)
 
     def _hash(self, key: bytes) -> bytes:
         hasher = self._new_hasher()
@@ -195,48 +180,43 @@ class KeyIndex:
 
     def _page_of(self, name: bytes) -> int:
         """The number of the page for this hash or entry."""
-        return (name[0] << 8 | name[1]) % len(self._pages)
+        return (name[0] << 8 | name[1]) % self._pages.count
 
 
-def _bucket_start(page_bytes: int, name: bytes) -> int:
-    """The offset of the bucket for this hash or entry, in a page of this size."""
-    return (name[2] << 16 | name[3] << 8 | name[4]) * BUCKET_BYTES % page_bytes
+def _bucket_of(name: bytes) -> int:
+    """The number of the bucket for this hash or entry. Take it modulo the number of buckets in the page."""
+    return name[2] << 16 | name[3] << 8 | name[4]
 
 
-def _find(page: mmap, name: bytes, bucket: int) -> int:
+def _find(memory: mmap, name: bytes, bucket: int) -> int:
     """The offset of the entry with this hash in the bucket at this offset, or -1."""
     # Python before 3.11.5 reads one byte past the range, so skip the bucket's last byte. It is never part of a hash.
-    return page.find(name, bucket, bucket + BUCKET_BYTES - 1)
+    return memory.find(name, bucket, bucket + BUCKET_BYTES - 1)
 
 
-def _value_at(page: mmap, at: int) -> bytes:
+def _value_at(memory: mmap, at: int) -> bytes:
     """The value of the entry at this offset."""
-    return page[at + _VALUE : at + _VALUE + page[at + HASH_BYTES]]
+    return memory[at + _VALUE : at + _VALUE + memory[at + HASH_BYTES]]
 
 
-def _new_page(buckets: list[bytes]) -> mmap:
-    """A page whose buckets have these entries.
-
-    Each page is a memory mapping. In the heap, doubling would leave thousands of holes, which slow down `malloc`.
-    """
-    page = mmap(-1, len(buckets) * BUCKET_BYTES, MAP_PRIVATE)
-    page[:] = b"".join([(entries + _END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])
-    return page
-
-
-def _buckets_of(page: mmap) -> list[memoryview]:
-    """The entries of each bucket of this page."""
-    data = memoryview(page)
-    return [data[at : page.rfind(_END, at, at + BUCKET_BYTES)] for at in range(0, len(page), BUCKET_BYTES)]
+def _splice(memory: mmap, at: int, length: int, new: bytes) -> bool:
+    """Replace `length` bytes of a bucket, from this offset on. If the bucket lacks the room, only returns False."""
+    if len(new) != length:  # The later entries of the bucket must move.
+        stop = (at // BUCKET_BYTES + 1) * BUCKET_BYTES
+        used = memory.rfind(END, at + length, stop) + 1
+        new = (new + memory[at + length : used]).ljust(used - at, b"\0")
+        if len(new) > stop - at:
+            return False
+    memory[at : at + len(new)] = new
+    return True
 
 
-def _doubled(page: mmap) -> mmap:
-    """A page with the same entries in twice as many buckets."""
-    buckets, size = _buckets_of(page), 2 * len(page)
+def _doubled(buckets: list[memoryview]) -> list[bytes]:
+    """The same entries in twice as many buckets."""
     parts: list[list[bytes]] = [[] for _ in range(2 * len(buckets))]
     for entry in _split(b"".join(buckets)):
-        parts[_bucket_start(size, entry) // BUCKET_BYTES].append(entry)
-    return _new_page([b"".join(entries) for entries in parts])
+        parts[_bucket_of(entry) % len(parts)].append(entry)
+    return [b"".join(entries) for entries in parts]
 
 
 def _split(entries: bytes) -> Iterator[bytes]:

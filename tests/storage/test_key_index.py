@@ -12,7 +12,6 @@ from tests.storage.test_table_model import SEEDS
 
 VALUE_BYTES = 40
 ENTRY_BYTES = HASH_BYTES + 1 + VALUE_BYTES
-LOG_BYTES_PER_ENTRY = ENTRY_BYTES * (1 + 1 / key_index.PAGE_BYTES_PER_CHANGED_BYTE)  # In a page, and in the changes.
 
 
 class LoggedIndex:
@@ -180,13 +179,13 @@ def test_the_hashes_depend_on_the_salt() -> None:
 
 
 @pytest.mark.parametrize("reloads", [False, True])
-def test_the_size_of_the_log_is_proportional_to_the_index(reloads: bool) -> None:
+def test_the_log_is_only_a_little_larger_than_the_index(reloads: bool) -> None:
     """Frequent restarts must not keep the pages from being written in turn."""
     chance, logged, keys = random.Random(1), LoggedIndex(8), 2000
     logged.fill(keys)
     for commit in range(500):
         logged.overwrite(keys, chance)
-        assert logged.log_bytes() < 1.2 * keys * LOG_BYTES_PER_ENTRY
+        assert logged.log_bytes() < 1.5 * keys * ENTRY_BYTES
         if reloads and commit % 20 == 0:
             logged.index = logged.load()
 
@@ -198,7 +197,7 @@ def test_the_log_shrinks_with_the_index() -> None:
         logged.replace(b"%d" % number, None)
     for _ in range(20):
         logged.overwrite(100, chance)
-    assert logged.log_bytes() < 1.6 * 100 * LOG_BYTES_PER_ENTRY
+    assert logged.log_bytes() < 2 * 100 * ENTRY_BYTES
     logged.check()
 
 

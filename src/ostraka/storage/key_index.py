@@ -6,8 +6,8 @@ object for each key, a lookup reads only one place in memory, and changes don't 
 
 The log has two kinds of records: lists of changed entries, and pages. The pages are written round-robin, at a rate that
 is proportional to the rate of changes. Once the log contains all pages, the oldest records are deleted whenever a page
-is written. So the cost of a change does not depend on the number of keys, and the log is about 1.5 times as large as
-the index's entries.
+is written. So the cost of a change does not depend on the number of keys, and the log is only a little larger than the
+index.
 
 Evidence: tests/storage/test_key_index.py.
 """
@@ -27,7 +27,7 @@ from ostraka.storage.index_pages import BUCKET_BYTES, END, IndexPages
 HASH_BYTES: Final = 12
 """Length of a key's hash in bytes. Among a billion keys, two have the same hash with a probability of 10^-11."""
 
-PAGE_BYTES_PER_CHANGED_BYTE: Final = 2
+PAGE_BYTES_PER_CHANGED_BYTE: Final = 3
 """Bytes of pages that are written for each byte of changes. A higher value means fewer changes to replay at startup."""
 
 MAX_CHANGES_PER_RECORD: Final = 2000

@@ -9,6 +9,9 @@ that a large table then needs to fill its index.
 
 The small cluster has three members, 10,000 keys and one watcher of another key.
 
+Filling a large table fragments the heap of the members' processes. So a cluster with more keys is measured a second
+time, after each of its members has restarted. The small cluster is not restarted.
+
 Processes that share cores evict each other's data from the CPU's caches, which makes all their work slower. So a
 cluster with many members is also compared with several small clusters that have as many processes, and 64 callers each.
 """
@@ -91,14 +94,14 @@ class Loaded:
         """Wait until the members have applied all puts, filled their indexes, and finished their compactions."""
         await asyncio.to_thread(await_idle, self._nodes, 1.0)
 
-    async def restart_seconds(self) -> float:
-        """Kill the last member after a round of puts. Returns the time from its start until it is healthy."""
+    async def restart_seconds(self, member: int) -> float:
+        """Kill a member after a round of puts. Returns the time from its start until it is healthy."""
         await self.run_round()
-        node = self._nodes[-1]
+        node = self._nodes[member]
         node.process.kill()
         node.process.wait()
         began = time.perf_counter()
-        self._nodes[-1] = node = replace(node, process=launch(node.process.args, node.log))
+        self._nodes[member] = node = replace(node, process=launch(node.process.args, node.log))
         while not healthy(node):
             self._cluster.check()
             await asyncio.sleep(0.05)
@@ -133,6 +136,19 @@ def alternate(cases: list[list[Loaded]], rounds: int) -> list[list[Sample]]:
         return take_turns([[stack.enter_context(each.measurement()) for each in case] for case in cases], rounds)
 
 
+async def print_costs(cases: list[list[Loaded]], rounds: int) -> None:
+    """Measure all cases, and compare the first with each other one."""
+    for each in chain(*cases):
+        await each.warm_up()
+    costs = []
+    for clusters, samples in zip(cases, await asyncio.to_thread(alternate, cases, rounds), strict=True):
+        shape, memory, puts = clusters[0].shape, clusters[0].memory_mib(), sum(map(puts_of, samples))
+        costs.append(sum(sum(sample.node_cpu_us) for sample in samples) / puts / shape.members)
+        print(f"{len(clusters)} x {shape}: {puts:,} puts, {costs[-1]:.1f} µs per member, {memory} MiB", flush=True)
+        if len(costs) > 1:
+            print(f"    The larger cluster needs {costs[0] / costs[-1]:.2f} times this CPU time per member and put.")
+
+
 async def compare(large: Shape, rounds: int) -> None:
     print(describe_machine(bench_directory()), flush=True)
     driver = Driver(build(bench_directory()), ROUND_SECONDS, warmup=0.1)
@@ -142,19 +158,11 @@ async def compare(large: Shape, rounds: int) -> None:
         shapes.append([small] * count)
     async with AsyncExitStack() as stack:
         cases = [[await start(shape, driver, stack) for shape in case] for case in shapes]
-        for each in chain(*cases):
-            await each.warm_up()
-        costs = []
-        for clusters, samples in zip(cases, await asyncio.to_thread(alternate, cases, rounds), strict=True):
-            shape, memory, puts = clusters[0].shape, clusters[0].memory_mib(), sum(map(puts_of, samples))
-            costs.append(sum(sum(sample.node_cpu_us) for sample in samples) / puts / shape.members)
-            print(f"{len(clusters)} x {shape}: {puts:,} puts, {costs[-1]:.1f} µs per member, {memory} MiB")
-            if len(costs) > 1:
-                print(
-                    f"    The larger cluster needs {costs[0] / costs[-1]:.2f} times this CPU time per member and put."
-                )
-        restarts = [f"{await cases[0][0].restart_seconds():.1f} s" for _ in range(4)]
-        print("After SIGKILL, a restarted member of the larger cluster is healthy in", ", ".join(restarts))
+        await print_costs(cases, rounds)
+        restarts = [f"{await cases[0][0].restart_seconds(member):.1f} s" for member in range(large.members)]
+        print("After SIGKILL, a restarted member of the larger cluster is healthy in", ", ".join(restarts), flush=True)
+        if large.keys > small.keys:
+            await print_costs(cases, rounds)
 
 
 def main() -> None:

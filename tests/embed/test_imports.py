@@ -20,7 +20,7 @@ SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensu
         ("ostraka.server.process.server", ("cryptography", "ostraka.consensus.multipaxos", "ostraka.consensus.pbft")),
         ("ostraka.server.process.server", ("starlette", "uvicorn", "prometheus_client", "http")),
         ("ostraka.server.process.server", ("argparse", "difflib", "google.protobuf.json_format")),
-        ("ostraka.server.process.server", ("ostraka.buckets.replica",)),
+        ("ostraka.server.process.server", ("ostraka.buckets.replica", "ostraka.backup.export")),
         ("ostraka.cli.serve", ("argparse", "difflib")),
     ],
 )

@@ -48,7 +48,7 @@ class RegularBackups:
     def start(self) -> None:
         """Save a backup if one is due, and repeat this at each interval until the host stops."""
         host = self._member.host
-        if host.stopped or self._settings.directory is None:
+        if host.stopped:
             return
         try:
             host.flush(self._flushed)

@@ -65,7 +65,6 @@ from ostraka.server.process.lease_expiry import LeaseExpiry
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.member_lifecycle import MemberLifecycle, disk_conflict, membership_view, was_removed
-from ostraka.server.process.regular_backups import RegularBackups
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.services.cluster import known_members
 from ostraka.server.services.member import Member
@@ -91,6 +90,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from ostraka.server.connections.http import Http1Server
+    from ostraka.server.process.regular_backups import RegularBackups
 
 SWITCH_INTERVAL: Final = 0.0005  # Seconds.
 MAX_OPEN_FILES: Final = 10_240  # The limit that macOS allows.
@@ -314,13 +314,21 @@ class Server:
         repair = partial(mark_damaged, config.data_dir / TABLE_DIRECTORY) if self._can_refill() else None
         self.corruption_check = CorruptionCheck(self.member, checks, repair)
         self.member.start_backup = partial(start_export, config.data_dir / TABLE_DIRECTORY)
-        self._regular_backups = RegularBackups(self.member, config)
-        self._closers.append(self._regular_backups.stop)
+        self._regular_backups = self._make_regular_backups()
         router = router_of(self.member, config.watch_progress_interval)
         make_http1 = partial(self._make_http1, router, traffic, Activity(self.member, config.extensive_metrics))
         most = min(config.max_connections, connections_allowed(self._open_files))
         self.listener = Listener(self.loop, self.clock, self.member, router, make_http1, traffic, most)
         self.listener.large_requests.scale = self._scale
+
+    def _make_regular_backups(self) -> RegularBackups | None:
+        if self.config.backups.directory is None:
+            return None
+        from ostraka.server.process.regular_backups import RegularBackups  # Other members save its modules' memory.
+
+        backups = RegularBackups(self.member, self.config)
+        self._closers.append(backups.stop)
+        return backups
 
     def _make_http1(self, router: Router, traffic: Traffic, activity: Activity) -> Http1Server:
         """Load the HTTP/1.1 server with its pages. The listener calls this in a thread: see `Listener.load_http1`."""
@@ -470,7 +478,8 @@ class Server:
         self.member.ready = True
         self.serves_clients.set()
         self.listener.serve_early_connections()
-        self._regular_backups.start()
+        if self._regular_backups is not None:
+            self._regular_backups.start()
         member, name = self.host.identity.member, self.config.name
         for url in self.config.listen_client_urls:
             ready_log.info("ready to serve client requests on %s (member %x, %s)", url, member, name)

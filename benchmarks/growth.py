@@ -137,7 +137,7 @@ def alternate(cases: list[list[Loaded]], rounds: int) -> list[list[Sample]]:
 
 
 async def print_costs(cases: list[list[Loaded]], rounds: int) -> None:
-    """Measure all cases, and compare the first with each other one."""
+    """Measure all cases, and compare the first case with each of the others."""
     for each in chain(*cases):
         await each.warm_up()
     costs = []

@@ -1,4 +1,4 @@
-"""The pages of the index do the same as lists of buckets, and only pages in use take resident memory."""
+"""The pages of the index behave like lists of buckets, and only pages in use take resident memory."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from ostraka.storage.index_pages import BUCKET_BYTES, END, IndexPages
 
 USED_BYTES = 8 << 20  # The total size of the large pages in a memory test.
-MARGIN_BYTES = USED_BYTES // 4  # Allowed for the interpreter's own allocations.
+MARGIN_BYTES = USED_BYTES // 4  # The margin for the interpreter's own allocations.
 
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="reads the resident memory from /proc")
 
@@ -61,7 +61,7 @@ def test_a_large_page_among_thousands_of_small_ones_costs_only_its_own_size() ->
 
 @linux_only
 def test_a_size_that_no_page_has_any_more_takes_no_memory() -> None:
-    """These pages are too small for the kernel to free one of them alone."""
+    """These pages are too small for the kernel to free them individually."""
     start, pages = resident_bytes(), IndexPages(USED_BYTES // BUCKET_BYTES)
     for page in range(pages.count):
         pages.write(page, [b"one", b"two"])

@@ -154,7 +154,7 @@ MAX_QUICK_BYTES: Final = 1 << 20
 _AHEAD: Final = 1 << 20  # Bytes of zeros that are written in advance at a time. Such a sync takes a millisecond longer.
 _ZEROS: Final = memoryview(bytes(_AHEAD))  # Slicing a memoryview copies nothing.
 _LARGE_WRITE: Final = 128 << 10  # Bytes. No zeros follow writes from this size on: they would double the cost.
-_MAX_PADDED_WRITE: Final = 1 << 20  # Bytes. Padding copies a write. For larger ones, this costs more than it saves.
+_MAX_PADDED_WRITE: Final = 1 << 20  # Bytes. Padding copies the data. Above this size, it costs more than it saves.
 _DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)  # Only Linux has it, and only a Python built for glibc 2.26 or newer.
 
 
@@ -380,7 +380,7 @@ class _ThreadFile:
         start, self._end = self._end, self._end + len(data)
         is_overwrite = bool(data) and self._end <= self._allocated
         if is_overwrite and self._reuse and len(data) <= _MAX_PADDED_WRITE:
-            # The old content may have left the kernel's cache. Then the kernel would read a partly written block first.
+            # Fill the last block with zeros. Otherwise the kernel must read that block first, unless it is cached.
             data += _ZEROS[: min(-self._end % BLOCK, self._allocated - self._end)]
         try:
             if is_overwrite and _write_through(self._descriptor, data, start):

@@ -1,8 +1,8 @@
 """The memory of a key index (`storage.key_index`): pages of buckets. Each page has its own size.
 
-All pages of the same size share one memory mapping, which has a place for every page. The unused places take only
-address space. So the address of a bucket can be computed. A Python object for each page would cost each lookup another
-miss in the CPU's caches. Pages in the heap would fragment it, which slows down `malloc`.
+All pages of the same size share one memory mapping, which has a place for every page. So the address of a bucket
+can be computed. The unused places take only address space. A Python object for each page would add a CPU cache miss to
+each lookup. Storing the pages in the heap would fragment the heap, which slows down `malloc`.
 
 Evidence: tests/storage/test_index_pages.py.
 """
@@ -32,7 +32,7 @@ class IndexPages:
             self.write(page, [b""])
 
     def locate(self, page: int, bucket: int) -> tuple[mmap.mmap, int]:
-        """The mapping and the offset of a bucket. Its number is taken modulo the page's number of buckets."""
+        """The mapping and the offset of a bucket. `bucket` is taken modulo the number of buckets in the page."""
         level = self._levels[page]
         buckets = 1 << level
         return self._mappings[level], (page * buckets + bucket % buckets) * BUCKET_BYTES
@@ -45,7 +45,7 @@ class IndexPages:
         return [data[at : memory.rfind(END, at, at + BUCKET_BYTES)] for at in starts]
 
     def write(self, page: int, buckets: list[bytes]) -> None:
-        """Replace a page with buckets that have these entries. Their number must be a power of two."""
+        """Replace a page with buckets that have these entries. The number of buckets must be a power of two."""
         content = b"".join([(entries + END).ljust(BUCKET_BYTES, b"\0") for entries in buckets])
         level = len(buckets).bit_length() - 1
         if level not in self._mappings:
@@ -62,7 +62,7 @@ class IndexPages:
         self._levels[page] = level
         if old_level not in self._levels:
             del self._mappings[old_level]
-        elif size >= mmap.PAGESIZE:  # The kernel can't free less.
+        elif size >= mmap.PAGESIZE:  # The kernel can't free less than one of its own pages.
             memory.madvise(mmap.MADV_DONTNEED, start, size)
 
     def _bytes_of(self, page: int) -> int:

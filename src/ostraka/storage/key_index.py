@@ -200,7 +200,7 @@ def _value_at(memory: mmap, at: int) -> bytes:
 
 
 def _splice(memory: mmap, at: int, length: int, new: bytes) -> bool:
-    """Replace `length` bytes of a bucket, from this offset on. If the bucket lacks the room, only returns False."""
+    """Replace `length` bytes of a bucket at this offset. If `new` does not fit, change nothing and return False."""
     if len(new) != length:  # The later entries of the bucket must move.
         stop = (at // BUCKET_BYTES + 1) * BUCKET_BYTES
         used = memory.rfind(END, at + length, stop) + 1

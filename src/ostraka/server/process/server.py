@@ -324,7 +324,7 @@ class Server:
     def _make_regular_backups(self) -> RegularBackups | None:
         if self.config.backups.directory is None:
             return None
-        from ostraka.server.process.regular_backups import RegularBackups  # Other members save its modules' memory.
+        from ostraka.server.process.regular_backups import RegularBackups  # Imported late to save memory.
 
         backups = RegularBackups(self.member, self.config)
         self._closers.append(backups.stop)

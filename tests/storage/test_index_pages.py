@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import mmap
 import random
 import sys
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.server.process.allocator import release_unused_memory
 from ostraka.storage.index_pages import BUCKET_BYTES, END, IndexPages
 
 USED_BYTES = 8 << 20  # The total size of the large pages in a memory test.
@@ -18,6 +20,7 @@ linux_only = pytest.mark.skipif(sys.platform != "linux", reason="reads the resid
 
 
 def resident_bytes() -> int:
+    release_unused_memory()  # Otherwise, malloc may keep the temporary buffers of a write.
     return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
 
 
@@ -50,6 +53,7 @@ def test_the_pages_do_the_same_as_lists_of_buckets(count: int) -> None:
 
 @linux_only
 def test_a_large_page_among_thousands_of_small_ones_costs_only_its_own_size() -> None:
+    gc.collect()  # Otherwise, the garbage of earlier tests may be freed between two measurements.
     start, pages = resident_bytes(), IndexPages(2000)
     for page in range(pages.count):
         pages.write(page, [b"small"])

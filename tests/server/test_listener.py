@@ -94,6 +94,12 @@ class Port:
         while not condition():
             await asyncio.sleep(0)
 
+    def skip_ticks(self, count: int) -> None:
+        """Run the listener's next ticks now."""
+        for _ in range(count):
+            self.listener._ticker.cancel()  # Each tick starts a timer, and more timers would shorten all timeouts.
+            self.listener._tick()
+
 
 class Grpc:
     """A gRPC connection of a client."""
@@ -674,8 +680,7 @@ async def test_grpc_waits_until_the_member_is_ready():
         await port.until(lambda: sum(each.is_early for each in port.listener.undecided) == 2)
         gone[1].close()
         await port.until(lambda: len(port.listener.undecided) == 1)  # The server notices the disconnect.
-        for _ in range(FIRST_BYTES_TICKS + 2):
-            port.listener._tick()
+        port.skip_ticks(FIRST_BYTES_TICKS + 2)
         assert outcomes == [] and not port.listener.grpc and len(port.listener.undecided) == 1
         assert (await port.http("GET /metrics"))[0] == (await port.http("GET /livez"))[0] == 200
         port.world.member.ready = True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import subprocess
 import sys
@@ -9,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import SERVE
+from ostraka import is_compiled
+from ostraka.cli.__main__ import main
+from ostraka.cli.cluster import SERVE, Cluster
 from tests.process.conftest import Start
 from tests.process.recorder import until
 
@@ -56,3 +59,15 @@ def test_the_server_reports_that_it_is_ready_and_stops_on_a_signal(start: Start,
     node.signal(number)
     assert node.process is not None and node.process.wait(20) == 0, node.output()
     assert "Traceback" not in node.output(), node.output()
+
+
+def test_the_status_and_the_log_name_the_build_of_the_server(tmp_path: Path, capsys) -> None:
+    build = "compiled" if is_compiled() else "uncompiled"
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        [node] = cluster.nodes
+        assert main(["status", "--endpoints", node.client_url]) == 0
+        assert [line.split()[-1] for line in capsys.readouterr().out.splitlines()] == ["build", build]
+        assert main(["status", "--endpoints", node.client_url, "-o", "json"]) == 0
+        assert [each["build"] for each in json.loads(capsys.readouterr().out)] == [build]
+        until(lambda: f", {build} build," in node.output(), "its log names the build")

@@ -62,5 +62,8 @@ LEFT_OUT: Final = "ostraka-left-out"
 LEFT_OUT_BUCKETS: Final = "ostraka-left-out-buckets"
 """The metadata with the names of the buckets, which it does not contain either."""
 
+BUILD: Final = "ostraka-build"
+"""The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""
+
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"
 SIGNED_WATCH: Final = "/ostraka.v1.Signed/Watch"

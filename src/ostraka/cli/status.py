@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from ostraka.api import etcd
+from ostraka.api.services import BUILD
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.errors import OstrakaError
 
-_COLUMNS = ("endpoint", "id", "version", "size", "leads", "term", "index", "applied", "errors")
+_COLUMNS = ("endpoint", "id", "version", "size", "leads", "term", "index", "applied", "errors", "build")
 
 
 def status(arguments: Sequence[str]) -> int:
@@ -22,22 +23,22 @@ def status(arguments: Sequence[str]) -> int:
     for endpoint in options.endpoints:
         try:
             with open_client(options, [endpoint]) as client:
-                reply = client.call("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
+                reply, trailers = client.call_with_trailers("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
         except OstrakaError as error:
             print(f"ostraka status: {error}", file=sys.stderr)
             code = NOT_DONE
         else:
-            replies.append((endpoint, reply))
+            replies.append((endpoint, reply, trailers.get(BUILD, "")))  # etcd and older members name no build.
     output_format = options.output or "table"
     if replies or output_format != "table":
-        rows = [_row(endpoint, reply) for endpoint, reply in replies]
-        document = [{"endpoint": endpoint, "status": as_dict(reply)} for endpoint, reply in replies]
+        rows = [_row(*each) for each in replies]
+        document = [{"endpoint": name, "status": as_dict(reply), "build": build} for name, reply, build in replies]
         print_as(output_format, [], _COLUMNS, rows, document)
     return code
 
 
-def _row(endpoint: str, reply: Any) -> Sequence[object]:
+def _row(endpoint: str, reply: Any, build: str) -> Sequence[object]:
     member = reply.header.member_id
     numbers = (reply.raftTerm, reply.raftIndex, reply.raftAppliedIndex)
     leads = reply.leader == member
-    return endpoint, f"{member:x}", reply.version, reply.dbSize, leads, *numbers, ", ".join(reply.errors)
+    return endpoint, f"{member:x}", reply.version, reply.dbSize, leads, *numbers, ", ".join(reply.errors), build

@@ -7,7 +7,7 @@ import contextlib
 import os
 import ssl
 import warnings
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, overload
 
@@ -144,6 +144,12 @@ class AsyncClient(AsyncKV):
         Methods that are not known to be read-only count as writes.
         """
         return await self._calls.call(path, request, timeout, metadata)
+
+    async def call_with_trailers(
+        self, path: str, request: Any, timeout: float | None = None
+    ) -> tuple[Any, Mapping[str, str]]:
+        """As `call`, but also returns the server's metadata after the reply. With `cluster_keys`, it is empty."""
+        return await self._calls.call_with_trailers(path, request, timeout)
 
     async def save_backup(self, path: str | os.PathLike[str]) -> int:
         """Save a backup of one of the endpoints in etcd's format, and return its size in bytes.

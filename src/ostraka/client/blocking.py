@@ -432,6 +432,7 @@ class Client(KV[AsyncClient]):
         )
 
     call = blocking(AsyncClient.call)
+    call_with_trailers = blocking(AsyncClient.call_with_trailers)
     members = blocking(AsyncClient.members)
     status = blocking(AsyncClient.status)
     save_backup = blocking(AsyncClient.save_backup)

@@ -10,7 +10,7 @@ import asyncio
 import os
 import random
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -282,6 +282,11 @@ class Calls:
     async def call(self, path: str, request: Any, timeout: float | None = None, metadata: Metadata = ()) -> Any:
         """As `unary`, but `writes` follows from the path: all methods but `READS` count as writes."""
         return await self.unary(path, request, timeout, writes=path not in READS, metadata=metadata)
+
+    async def call_with_trailers(self, path: str, request: Any, timeout: float | None) -> tuple[Any, Mapping[str, str]]:
+        """As `call`, but also returns the server's metadata after the reply."""
+        outcome = await self._successful_outcome(path, request, timeout, path not in READS, False, ())
+        return METHODS[path].response.FromString(outcome.body), outcome.trailers
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task, which is cancelled when the client is closed. Raises NotExecuted if it is already closed."""

@@ -163,6 +163,10 @@ class QuorumCalls(Calls):
             )
         return await self.unary(path, request, timeout, writes=False)
 
+    async def call_with_trailers(self, path: str, request: Any, timeout: float | None) -> tuple[Any, Mapping[str, str]]:
+        """As `call`. Members don't sign their trailers, so none are returned."""
+        return await self.call(path, request, timeout), {}
+
     async def agreed(self, path: str, request: Any, timeout: float | None, writes: bool) -> Any:
         """The reply that f + 1 members agree on. Raises the same errors as `unary`."""
         attempt = self.outcome(path, request, timeout)

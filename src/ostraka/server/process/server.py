@@ -66,6 +66,7 @@ from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.member_lifecycle import MemberLifecycle, disk_conflict, membership_view, was_removed
 from ostraka.server.process.systemd import SystemdNotifier
+from ostraka.server.process.version import BUILD_NAME
 from ostraka.server.services.cluster import known_members
 from ostraka.server.services.member import Member
 from ostraka.server.services.router import router_of
@@ -595,10 +596,11 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, server.stop)
     log.info(
-        "member %x of cluster %x: %s, data in %s",
+        "member %x of cluster %x: %s, %s build, data in %s",
         server.member.id,
         server.member.cluster_id,
         "joining" if joined else f"{len(server.group.status().members.everyone())} members",
+        BUILD_NAME,
         config.data_dir,
     )
     tune_garbage_collector()

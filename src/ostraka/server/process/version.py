@@ -1,11 +1,15 @@
-"""The versions that this server shows to etcd's clients, which parse them as numbers joined by dots."""
+"""The versions that this server shows, and its build. etcd's clients parse a version as numbers joined by dots."""
 
 from __future__ import annotations
 
 from typing import Final
+
+from ostraka import is_compiled
 
 # Kubernetes' cache needs 3.5.13, kubeadm 3.5.24, etcd's client 3.7 needs 3.6, and an upgrade to etcd 3.7 needs 3.6.11.
 SERVER_VERSION: Final = "3.6.11"
 CLUSTER_VERSION: Final = "3.6.0"
 PREVIOUS_VERSION: Final = "3.5.0"  # The only target that `etcdctl downgrade` accepts.
 STORAGE_VERSION: Final = CLUSTER_VERSION  # They are the same, since there are no downgrades.
+
+BUILD_NAME: Final = "compiled" if is_compiled() else "uncompiled"

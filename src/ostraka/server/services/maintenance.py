@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.api.services import BUILD
 from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -21,11 +22,18 @@ from ostraka.database.commands import (
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Request
-from ostraka.server.process.version import CLUSTER_VERSION, PREVIOUS_VERSION, SERVER_VERSION, STORAGE_VERSION
+from ostraka.server.process.version import (
+    BUILD_NAME,
+    CLUSTER_VERSION,
+    PREVIOUS_VERSION,
+    SERVER_VERSION,
+    STORAGE_VERSION,
+)
 from ostraka.server.services.calls import PendingCall, Tally, finish, local_handler, parse_request, refuse
 from ostraka.server.services.member import Member
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import metadata_block
 from ostraka.transport.http2.server import Router, ServerCall
 
 _ALARM_VERSION: Final = 2  # The command version since which clients can raise alarms.
@@ -72,13 +80,19 @@ class Maintenance:
     def __init__(self, member: Member) -> None:
         self.member: Final = member
         self._move_leader: Final = member.tally(_MOVE_LEADER)
+        self._status: Final = local_handler(member, _STATUS, etcd.StatusRequest, self.status, learner=True)
 
     def register(self, router: Router) -> None:
-        router.unary(_STATUS, local_handler(self.member, _STATUS, etcd.StatusRequest, self.status, learner=True))
+        router.unary(_STATUS, self._status_with_build)
         router.unary(_MOVE_LEADER, self.move_leader)
         router.unary(_ALARM, self.alarm)
         router.unary(_DEFRAGMENT, self.defragment)
         router.unary(_DOWNGRADE, local_handler(self.member, _DOWNGRADE, etcd.DowngradeRequest, self.downgrade))
+
+    def _status_with_build(self, call: ServerCall, message: bytes) -> None:
+        """Answer with the status. etcd's reply has no field for the build, so the trailers name it."""
+        call.reply_trailers = lambda: metadata_block([(BUILD, BUILD_NAME)])
+        self._status(call, message)
 
     def status(self, ask: Any) -> bytes | Refusal:
         """The status of this member, leader or not."""

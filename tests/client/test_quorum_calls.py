@@ -129,6 +129,12 @@ async def test_one_of_four_may_lie_or_say_nothing(tmp_path, other, place):
             assert (await client.get("k")).value == b"true"
 
 
+async def test_a_call_with_trailers_gets_the_agreed_reply_and_no_trailers(tmp_path):
+    async with Cluster(tmp_path, lying, correct, correct, correct) as client:
+        reply, trailers = await client.call_with_trailers("/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"k"))
+        assert [pair.value for pair in reply.kvs] == [b"true"] and trailers == {}
+
+
 async def test_a_faulty_member_can_not_assign_another_clients_session(tmp_path):
     """Correct members refuse requests in that session, and the client repeats them in a session of its own."""
 

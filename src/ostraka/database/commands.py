@@ -22,7 +22,7 @@ from ostraka.model.buckets import Bucket, Ring, ValueType
 from ostraka.model.ids import ClusterTime, GroupId, NodeId
 from ostraka.model.machine import Change
 
-COMMAND_VERSION: Final = 11
+COMMAND_VERSION: Final = 12
 """The version of the replicated formats: commands, replies and rows. Each new kind of these increases it. Older members
 can't execute a new kind, so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import jwt
@@ -97,3 +98,16 @@ def test_wrong_options_are_refused(tmp_path, monkeypatch, options, said):
     Path("other").write_bytes(other.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
     with pytest.raises(ConfigurationError, match=said):
         JwtTokens(read_auth_token(Setting(options, "--auth-token")))
+
+
+def test_claims_that_etcd_ignores_are_ignored(tmp_path):
+    """The issuer's clock may be ahead of the member's."""
+    private, public = files(tmp_path, "ES256")
+    tokens = JwtTokens(JwtSettings("ES256", public))
+
+    def caller(**claims):
+        token = jwt.encode({"username": "ann", "revision": 7, **claims}, private.read_bytes(), algorithm="ES256")
+        return tokens.caller(token, None)
+
+    assert caller(iat=time.time() + 3600) == caller(jti=5) == Caller("ann", 7)
+    assert caller(nbf=time.time() + 3600) is None

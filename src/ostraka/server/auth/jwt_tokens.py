@@ -77,7 +77,14 @@ class JwtTokens:
                     text,
                     self._verifying_key,
                     algorithms=[self._method],
-                    options={"verify_exp": False, "verify_aud": False, "verify_iss": False, "verify_sub": False},
+                    options={
+                        "verify_exp": False,  # `caller` checks it, for cached tokens, too.
+                        "verify_iat": False,  # etcd ignores this claim and the following ones.
+                        "verify_aud": False,
+                        "verify_iss": False,
+                        "verify_sub": False,
+                        "verify_jti": False,
+                    },
                 )
         except (jwt.PyJWTError, ValueError):
             return None

@@ -1,32 +1,39 @@
-"""The examples in the README and in the documentation of the client run with Ostraka and with etcd."""
+"""The examples in the README and in the documentation of the client run with Ostraka and with etcd.
+
+So do those of each release.
+"""
 
 from __future__ import annotations
 
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from ostraka.cli.__main__ import main
 from tests.conftest import CONSENSUS
+from tests.releases import BLOCK, RELEASES, ROOT, read
 
-ROOT = Path(__file__).parents[2]
-BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 PAGES = ("README.md", "docs/client.md", "docs/consistency.md", "docs/recipes.md", "docs/sagas.md")
-EXAMPLES = [
-    pytest.param(block, id=f"{page}-{number}")
-    for page in PAGES
-    for number, block in enumerate(BLOCK.findall((ROOT / page).read_text()), 1)
-    if "ostraka.Node" not in block  # tests/embed/test_examples.py runs it.
-] + [pytest.param((ROOT / "examples/bank.py").read_text(), id="examples/bank.py")]
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.parametrize("example", EXAMPLES)
+def examples():
+    """Each different program once, with its name."""
+    found = {}
+    for version in ("present", *reversed(RELEASES)):
+        for path in (*PAGES, "examples/bank.py"):
+            text = (ROOT / path).read_text() if version == "present" else read(version, path)
+            for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):
+                if program and "ostraka.Node" not in program:  # tests/embed/example_runs.py runs that one.
+                    found.setdefault(program, f"{version}-{path}-{number}")
+    return [pytest.param(program, id=name) for program, name in found.items()]
+
+
+@pytest.mark.parametrize("example", examples())
 def test_an_example_runs(example: str, endpoint: str, is_etcd: bool) -> None:
     assert "127.0.0.1:" in example, "the example uses a server"
     if "keyspace=" in example and CONSENSUS == "pbft" and not is_etcd:

@@ -1,6 +1,6 @@
 """Runs the examples, kills them, and starts them again. Then it runs the programs of the guide.
 
-`test_examples` starts this program.
+`test_examples` starts this program. With an argument, it takes the examples and the guide from that checkout.
 
 The programs are forks of this process, which has loaded Ostraka and started no member. So each of them starts quickly.
 """
@@ -21,7 +21,7 @@ from pathlib import Path
 import ostraka.embed.blocking  # noqa: F401
 from tests.embed.addresses import free_addresses
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[2]
 TIMEOUT = 200  # Seconds, after which all programs end.
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 

@@ -207,11 +207,11 @@ class AsyncKV(AsyncBasicKV):
 class AsyncScan:
     """All keys of a range: iterate over it with `async for`."""
 
-    def __init__(self, kv: AsyncBasicKV, request: Any, timeout: float | None, level: Level) -> None:
+    def __init__(self, kv: AsyncBasicKV, request: Any, timeout: float | None, level: Level | None = None) -> None:
         self._kv: Final = kv
         self._request: Final = request
         self._timeout: Final = timeout
-        self._level: Final = level
+        self._level: Final = level or Level()
         self._page: list[KeyValue] = []  # The remaining keys of the last page, in reverse order.
         self._more = True  # True if there may be another page.
         self._is_certain = False  # True if a member has the revision.

@@ -246,8 +246,8 @@ class AsyncLock(AsyncQueuedKey):
     The value of the lock's key names the host and the process, so that people see who holds or awaits it.
     """
 
-    def __init__(self, calls: Calls, name: Key, ttl: int, lease: AsyncLease | None) -> None:
-        super().__init__(calls, name, ttl, lease, f"{gethostname()}, process {getpid()}")
+    def __init__(self, calls: Calls, name: Key, ttl: int, lease: AsyncLease | None, value: Key = b"") -> None:
+        super().__init__(calls, name, ttl, lease, value or f"{gethostname()}, process {getpid()}")
 
     async def acquire(self, timeout: float | None = None) -> None:
         """Wait for the lock, and acquire it. Raises TimeoutError after `timeout` seconds; None: that of the lock.

@@ -66,10 +66,10 @@ class AsyncSession(AsyncKV):
     evicted the session (`SessionExpired`): the cluster keeps the 10,000 sessions that were used last.
     """
 
-    def __init__(self, calls: Calls, level: Level, token: str = "") -> None:
+    def __init__(self, calls: Calls, level: Level | None = None, token: str = "") -> None:
         """`level`: the default for reads. `token`: that of an earlier session, which this one continues."""
         self._calls: Final = calls
-        self._level: Final = level
+        self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
         self._session: ClusterSession | None = None
         self._registering: Final = asyncio.Lock()

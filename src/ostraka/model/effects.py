@@ -11,6 +11,7 @@ import msgspec
 
 from ostraka.model.events import Message
 from ostraka.model.ids import Epoch, Index, NodeId, SaveToken, Token
+from ostraka.model.renamed_fields import RenamedFields
 from ostraka.model.requests import Entry, Members, SnapshotMeta
 
 
@@ -209,7 +210,7 @@ class LogRecovered(Effect, frozen=True, gc=False):
     index: Index
 
 
-class Stranded(Effect, frozen=True, gc=False):
+class Stranded(Effect, metaclass=RenamedFields, frozen=True, gc=False):
     """Log recovery can't finish: so many members recover their logs that the others are no quorum and elect no leader.
 
     `recovering`: the members that recover, including this one. The operator must decide what to do.

@@ -10,6 +10,7 @@ import msgspec
 from ostraka.model.effects import Effect, Record
 from ostraka.model.events import Event
 from ostraka.model.ids import MILLISECOND, Dice, Duration, Epoch, Index, Instant, NodeId
+from ostraka.model.renamed_fields import RenamedFields
 from ostraka.model.requests import Members, SnapshotMeta
 
 
@@ -47,7 +48,7 @@ class Settings(msgspec.Struct, frozen=True):
         return (now + self.heartbeat + self.heartbeat // 2) // self.heartbeat * self.heartbeat
 
 
-class Status(msgspec.Struct, frozen=True):
+class Status(msgspec.Struct, metaclass=RenamedFields, frozen=True):
     """The status of a replica."""
 
     id: NodeId
@@ -129,7 +130,7 @@ def nothing_waits(engine: Any, event: Event) -> bool:
     return False
 
 
-class Consensus(msgspec.Struct, frozen=True):
+class Consensus(msgspec.Struct, metaclass=RenamedFields, frozen=True):
     """A consensus protocol: the function that creates a replica, and the types of its messages and records."""
 
     name: str

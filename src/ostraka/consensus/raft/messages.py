@@ -21,6 +21,7 @@ from typing import Any
 from ostraka.model.effects import Record, Why
 from ostraka.model.events import Message
 from ostraka.model.ids import ORIGIN, Duration, Epoch, Index, NodeId, Position
+from ostraka.model.renamed_fields import RenamedFields
 from ostraka.model.requests import Entry, Members, SnapshotMeta
 
 Term = Epoch
@@ -200,7 +201,7 @@ RaftMessage = (
 )
 
 
-class HardState(Record, frozen=True, gc=False, tag=1):
+class HardState(Record, metaclass=RenamedFields, frozen=True, gc=False, tag=1):
     """`currentTerm` and `votedFor`, in one record, so that neither is durable without the other. (Figure 2)
 
     `lease` is the longest lease that a leader may derive from an entry of the log. (LeaseGuard)

@@ -1,0 +1,149 @@
+"""The names of modules, classes, functions and parameters that a release had, with their present names.
+
+`ostraka.aliases` makes them work. tests/releases finds a name of a release that is missing here.
+"""
+
+from typing import Final
+
+MODULES: Final = {
+    "ostraka.client.claims": "ostraka.client.locks",
+    "ostraka.client.gateway": "ostraka.client.bft.gateway",
+    "ostraka.client.hearing": "ostraka.client.bft.quorum_watches",
+    "ostraka.client.recipes": "ostraka.client.bft.recipes",
+    "ostraka.client.witnesses": "ostraka.client.bft.quorum_calls",
+    "ostraka.simulation.explore": "ostraka.simulation.tools.explore",
+    "ostraka.simulation.misfortunes": "ostraka.simulation.faults.faults",
+    "ostraka.simulation.own": "ostraka.simulation.workloads.own_machine",
+    "ostraka.simulation.small_world": "ostraka.simulation.tools.small_world",
+    "ostraka.simulation.world": "ostraka.simulation.cluster.world",
+    "ostraka.testing.proxies": "ostraka.cli.proxies",
+}
+"""Former module: present module."""
+
+_RETRY_PAUSES: Final = {"FIRST_PAUSE": "FIRST_RETRY_PAUSE", "LONGEST_PAUSE": "MAX_RETRY_PAUSE"}
+
+NAMES: Final[dict[str, dict[str, str]]] = {
+    "ostraka.checkers.cycles": {
+        "Effort": "SearchBudget", "SearchBudget.ask": "check_deadline", "SearchBudget.left": "edges_left",
+        "Graph.circle": "shortest_cycle",
+        "Graph.nonadjacent": "nonadjacent_cycle", "Kind.LIKELY": "ASSUMED", "Kind.UNLIKELY": "REVERSED",
+        "add_real_time": "add_real_time_order", "add_sessions": "add_session_order",
+    },
+    "ostraka.checkers.domain": {"ABOUT": "OPERATIONS"},
+    "ostraka.checkers.edn": {"MOST_NESTING": "MAX_NESTING"},
+    "ostraka.checkers.history": {"MOST_SHOWN": "ostraka.checkers.values.MAX_SHOWN_CHARACTERS"},
+    "ostraka.checkers.isolation": {"BELOW": "DIRECTLY_IMPLIED", "in_order": "explain_order", "judge": "make_verdict"},
+    "ostraka.checkers.linearizability": {
+        "MOST_CONFIGURATIONS": "MAX_CONFIGURATIONS", "MOST_STEPS": "MAX_STEPS",
+        "YIELD_EVERY": "ostraka.checkers.model_search.YIELD_EVERY",
+    },
+    "ostraka.checkers.lists": {"MOST_STEPS": "MAX_EDGES"},
+    "ostraka.checkers.orders": {
+        "Forbidden": "ForbiddenCycles", "MOST_MOMENTS": "MAX_TIMESTAMPS", "MOST_PAIRS": "MAX_UNORDERED_PAIRS",
+        "MOST_ROUNDS": "MAX_ROUNDS", "Moments": "TransactionOrder", "ORDER": "COMMIT_BEFORE_START",
+        "Polygraph.only": "restricted_to", "Puzzle": "Polygraph", "Step": "ConditionalEdge",
+        "TransactionOrder.conclude": "infer", "TransactionOrder.open_pairs": "unordered_pairs",
+        "TransactionOrder.sorted": "sort_writers", "allows": "is_allowed", "circle_in": "find_forced_cycle",
+        "culprits": "minimal_violation", "entangled_in": "nodes_in_possible_cycles",
+        "fewest": "ostraka.checkers.witness.minimize", "possible": "has_allowed_order",
+    },
+    "ostraka.checkers.sessions": {"MOST_OPERATIONS": "MAX_OPERATIONS"},
+    "ostraka.client.asynchronous": {"witnesses": "create_quorum_calls"},
+    "ostraka.client.bft.gateway": {
+        "MOST_PENDING": "MAX_PENDING_RENEWALS", "ROOM": "MAX_UNSENT_BYTES", "TICK": "DEADLINE_CHECK_INTERVAL",
+    },
+    "ostraka.client.bft.quorum_calls": {
+        "PATIENCE": "FIRST_MEMBERS_TIMEOUT", "PAUSE": "RETRY_PAUSE", "SPOKEN": "TRANSLATIONS",
+        "Spoken": "Translation", "Witnesses": "QuorumCalls",
+    },
+    "ostraka.client.bft.quorum_watches": {
+        **_RETRY_PAUSES, "Hearing": "QuorumWatch", "MOST": "MAX_WATCHES", "MOST_HELD": "MAX_UNCONFIRMED_BYTES",
+        "Statement": "NextEvents", "Testimony": "Unconfirmed", "Witness": "MemberWatch", "agreed": "next_confirmed",
+        "believed": "highest_confirmed",
+    },
+    "ostraka.client.blocking": {"AnyClaim": "AnyQueuedKey", "Claim": "QueuedKey", "KVTwin": "AnyKV"},
+    "ostraka.client.calls": {
+        **_RETRY_PAUSES, "Asked": "StreamCall", "SHORTEST_ATTEMPT": "MIN_ATTEMPT_TIMEOUT", "Source": "StreamSource",
+    },
+    "ostraka.client.channel": {"ANSWER": "PING_TIMEOUT", "FAREWELL": "CLOSE_TIMEOUT", "SILENCE": "PING_AFTER"},
+    "ostraka.client.endpoints": {
+        **_RETRY_PAUSES, "CONNECTS_WITHIN": "CONNECT_TIMEOUT", "Endpoint.ill": "report_failure",
+        "Endpoint.rests_until": "retry_at", "Endpoint.well": "report_success",
+    },
+    "ostraka.client.lease": {"FAREWELL": "REVOKE_TIMEOUT", "LATE": "NOT_RENEWED", "RENEWALS": "RENEWALS_PER_TTL"},
+    "ostraka.client.locks": {
+        "AsyncClaim": "AsyncQueuedKey", "AsyncQueuedKey.claim": "wait_until_owner", "PAUSE": "RETRY_PAUSE",
+    },
+    "ostraka.client.operations": {"Value_": "ValueData"},
+    "ostraka.client.outcomes": {"passing": "is_retryable"},
+    "ostraka.client.session": {"Series": "ClusterSession", "WINDOW": "REQUEST_WINDOW"},
+    "ostraka.client.threads": {"Twin": "BlockingWrapper"},
+    "ostraka.client.watch": {**_RETRY_PAUSES, "BUFFER": "MAX_BUFFERED_BYTES"},
+    "ostraka.consensus.raft.messages": {
+        "Claim": "PriorityClaim", "HardState.refilling": "recovering_log", "Refilling": "AnnounceLogRecovery",
+    },
+    "ostraka.errors": {"Refilling": "RecoveringLog"},
+    "ostraka.model.effects": {
+        "Refilled": "LogRecovered", "Stranded.refilling": "recovering", "Why.REFILLING": "RECOVERING_LOG",
+    },
+    "ostraka.model.engine": {"Consensus.refills": "can_recover_log", "Status.refilling": "recovering_log"},
+    "ostraka.model.machine": {
+        "Machine.count": "update_pieces", "Machine.derive": "rebuild_indexes", "Outcome.moved": "members_changed",
+        "View": "TableView",
+    },
+    "ostraka.model.requests": {"how_many": "request_count"},
+    "ostraka.model.signing": {"answer_to": "reply_to_sign"},
+    "ostraka.simulation.cluster.world": {
+        "BOUND": "RECOVERY_TIMEOUT", "MOSTLY_FOUR": "PBFT_CLUSTER_SIZES", "MOSTLY_THREE": "CLUSTER_SIZES",
+        "MOST_EVENTS": "MAX_EVENTS", "World.absence": "max_restart_delay", "World.arrive": "add_node",
+        "World.at_peace": "faults_ended", "World.atlas": "damage_limits", "World.betray": "make_traitor",
+        "World.census": "member_churn", "World.depart": "remove_node", "World.double": "add_twin",
+        "World.hand_over": "transfer_leadership", "World.leaves_out": "is_left_out",
+        "World.light_fuse": "crash_after_effects", "World.misfortunes": "faults",
+        "World.relapses": "crash_again_permille", "World.tell": "deliver", "World.wires": "network",
+    },
+    "ostraka.simulation.faults.faults": {
+        "APART": "MAX_RELATIVE_DRIFT", "Changes": "MemberChanges", "Doubles": "Duplicates",
+        "Fault.befall": "begin_on", "Fault.comes": "occurs", "Fault.only": "selected", "Fault.over": "ended",
+        "Fault.strikes": "occurrences", "Forgetting": "ForgottenLeaders", "Handovers": "LeadershipTransfers",
+        "MOST_DRIFT": "MAX_DRIFT", "Misfortune": "Fault", "Recurring": "RecurringFault",
+        "RecurringFault.every": "mean_interval", "RecurringFault.strike": "inject",
+    },
+    "ostraka.simulation.tools.small_world": {
+        "Left": "Remaining", "Letter": "Envelope", "SmallWorld.letters": "envelopes",
+    },
+    "ostraka.simulation.workloads.own_machine": {
+        "MARK": "FIRST_BYTE", "Order": "MachineOperation",
+        "OwnMachine.wishes": "operations",
+    },
+}  # fmt: skip
+"""Present module: its former names, each with its present name. `Class.name` is a method or an attribute."""
+
+PARAMETERS: Final[dict[str, dict[str, dict[str, str]]]] = {
+    "ostraka.checkers.cycles": {
+        "Graph.shortest_cycle": {"effort": "budget"},
+        "SearchBudget.__init__": {"left": "edges_left"},
+        "add_real_time_order": {"counts": "included"},
+        "add_session_order": {"counts": "included"},
+    },
+    "ostraka.checkers.history": {"from_json": {"data": "text"}},
+    "ostraka.checkers.lists": {"check_list_append": {"most_steps": "max_edges"}},
+    "ostraka.checkers.orders": {"has_allowed_order": {"most_rounds": "max_rounds", "puzzle": "polygraph"}},
+    "ostraka.checkers.registers": {"check_registers": {"most_rounds": "max_rounds"}},
+    "ostraka.client.threads": {"BlockingWrapper.__init__": {"twin": "wrapped"}},
+    "ostraka.consensus.raft.messages": {"HardState": {"refilling": "recovering_log"}},
+    "ostraka.model.effects": {"Stranded": {"refilling": "recovering"}},
+    "ostraka.model.engine": {
+        "Consensus": {"refills": "can_recover_log"},
+        "Status": {"refilling": "recovering_log"},
+    },
+    "ostraka.simulation.cluster.world": {
+        "World.run": {"rough": "fault_duration"},
+        "World.transfer_leadership": {"heir": "target"},
+    },
+    "ostraka.simulation.workloads.own_machine": {"OwnMachine.execute": {"kept": "encoded_state"}},
+}
+"""Present module: its functions, each with the former and the present names of its parameters.
+
+A `msgspec.Struct` in this table needs the metaclass `model.renamed_fields.RenamedFields`.
+"""

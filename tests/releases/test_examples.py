@@ -1,0 +1,85 @@
+"""The examples of each release, and the programs in its manual, run on the present code.
+
+tests/client/test_guide.py runs those that need only a server.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.client import Client
+from tests.client.test_guide import PAGES
+from tests.releases import BLOCK, RELEASES, ROOT, check_out, git, read
+
+pytestmark = pytest.mark.process
+PAGES_HERE = ("docs/buckets.md", "docs/embedding.md", "docs/testing.md")
+
+
+def having(page):
+    return [release for release in RELEASES if read(release, page)]
+
+
+def python(directory, *arguments):
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, *arguments]
+    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_no_page_with_a_program_is_forgotten(release):
+    pages = git("grep", "-l", "```python", release, "--", "*.md").decode().replace(f"{release}:", "").split()
+    assert pages and set(pages) <= {*PAGES, *PAGES_HERE}
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
+    examples = check_out(release, tmp_path, "examples") / "examples"
+    for number, block in enumerate(BLOCK.findall(read(release, "docs/testing.md"))):
+        (examples / f"test_manual_{number}.py").write_text(block)
+    done = python(examples, "-m", "pytest", "--ostraka-seeds", "2", "--basetemp", tmp_path / "runs")
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(("example", "exit_code"), [("sequencer", 0), ("tickets", 0), ("forgetful", 1)])
+def test_the_command_of_an_example_runs(release, example, exit_code, tmp_path):
+    examples = check_out(release, tmp_path, "examples") / "examples"
+    [command] = re.findall(r"^ostraka simulate .*", (examples / f"{example}.py").read_text(), re.MULTILINE)
+    fewer_seeds = [] if exit_code else ["--seeds", "2"]
+    done = python(examples, "-m", *shlex.split(command), *fewer_seeds)
+    assert done.returncode == exit_code and "Error" not in done.stderr, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_program_that_explores_a_small_world_runs(release, tmp_path):
+    [program] = re.findall(r"^    from ostraka.*?explore\(.*?\n", read(release, "docs/exploring.md"), re.M | re.S)
+    done = python(tmp_path, "-c", textwrap.dedent(program).replace("1_000_000", "1_000"))
+    assert done.returncode == 0 and "states" in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("release", having("docs/embedding.md"))
+def test_the_programs_with_embedded_members_run(release, tmp_path):
+    done = python(ROOT, "-m", "tests.embed.example_runs", check_out(release, tmp_path, "README.md", "docs", "examples"))
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("release", having("docs/buckets.md"))
+def test_the_programs_with_buckets_run(release, tmp_path, capsys):
+    with Cluster(tmp_path, 1, consensus="raft", command=SERVE) as cluster:
+        cluster.start()
+        [endpoint] = cluster.endpoints
+        for name, kind in (("cart", "set"), ("hits", "counter"), ("titles", "register"), ("users", "map")):
+            assert main(["bucket", "create", name, "--type", kind, "--endpoints", endpoint]) == 0
+        example, session = BLOCK.findall(read(release, "docs/buckets.md"))
+        names = {}
+        exec(example.replace("127.0.0.1:2379", endpoint), names)
+        assert capsys.readouterr().out.endswith("{b'tags': frozenset({b'new'}), b'visits': 1}\n")
+        with Client([endpoint]) as client:
+            exec(session, {**names, "client": client})

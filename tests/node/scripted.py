@@ -201,7 +201,7 @@ class Echo:
         self.made_over = table
         self.moves = False
 
-    def apply(self, entry: Entry, table: Table) -> Outcome:
+    def apply(self, entry: Entry, table: Table, awaited: object = None) -> Outcome:
         replies = []
         for batch in entry.batches:
             requests = unpack(batch.requests)

@@ -36,7 +36,7 @@ def test_half_an_entry_is_never_committed(error: Exception, commit: str, monkeyp
     scene = Scene()
     scene.does(effects.Commit((entry(1, b"whole"),)))  # This entry waits for the timer of its commit.
 
-    def apply_half(entry, table):
+    def apply_half(entry, table, awaited):
         table.put(b"half", b"")
         raise error
 

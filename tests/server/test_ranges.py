@@ -189,14 +189,15 @@ def test_a_range_stops_when_its_client_disconnects(world):
     assert not world.host.soon and outcomes == []
 
 
-def test_a_too_large_reply_is_refused_with_advice(world, monkeypatch):
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_a_too_large_reply_is_refused_with_advice(world, monkeypatch, keys_only):
     monkeypatch.setattr(ranges, "MAX_VALUE_BYTES", 100)
-    outcomes = world.call(RANGE, all_keys(serializable=True))
+    outcomes = world.call(RANGE, all_keys(serializable=True, keys_only=keys_only))
     while not outcomes:
         world.host.turn()
         world.deliver()
     assert outcomes[0].status == Status.RESOURCE_EXHAUSTED and "ask with a limit" in outcomes[0].message
-    assert len(asked(world, all_keys(keys_only=True)).kvs) == KEYS
+    assert len(asked(world, all_keys(limit=10)).kvs) == 10
 
 
 def test_a_storage_error_during_a_range_stops_the_member(world):

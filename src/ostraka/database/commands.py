@@ -558,6 +558,12 @@ class ReadCurrent(msgspec.Struct, frozen=True, gc=False):
     keys: Sequence[bytes]
 
 
+class CheckSize(msgspec.Struct, frozen=True, gc=False):
+    """Check a transaction against the limits of `results`, if `apply` does not. Answer: a `Failure`, or None."""
+
+    txn: Txn
+
+
 class ReadStatus(msgspec.Struct, frozen=True, gc=False):
     """Read the database's revisions, version and alarms. Answer: `DatabaseStatus`."""
 

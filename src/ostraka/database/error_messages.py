@@ -23,6 +23,7 @@ MEMBER_EXISTS = Failure(Code.FAILED_PRECONDITION, "etcdserver: member ID already
 PEER_URLS_EXIST = Failure(Code.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
 FUTURE_REVISION = Failure(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
 NO_SPACE = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+TOO_MANY_REQUESTS = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
 CORRUPT = Failure(Code.DATA_LOSS, "etcdserver: corrupt cluster")
 
 AUTH_NOT_ENABLED = Failure(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
@@ -45,6 +46,20 @@ AUTH_OLD_REVISION = Failure(Code.INVALID_ARGUMENT, "etcdserver: revision of auth
 INVALID_COMPARISON = Failure(
     Code.INVALID_ARGUMENT,
     "ostraka: a comparison has an unknown target or result, or a value that is not of its target",
+)
+RESULTS_TOO_LARGE = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    "ostraka: the results of this request would have more than 64 MiB: divide it, or ask with a limit or without "
+    "prev_kv; nothing was done",
+)
+READS_TOO_MANY = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    "ostraka: this request would read more than 4 million keys: divide it, or use smaller ranges; nothing was done",
+)
+RESULTS_OMITTED = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    "ostraka: the request was executed, but its results are too large to be returned: read the data in smaller parts",
+    outcome_unknown=True,
 )
 UNKNOWN_COMMAND = Failure(
     Code.UNIMPLEMENTED, "ostraka: the payload is no command that this version knows; nothing was done"

@@ -8,13 +8,13 @@ and loads them again when it is given another table. The rows `c d h` belong to 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, get_args
 
 import msgspec
 
-from ostraka.database import buckets, compaction, error_messages, keyspaces, lease, members, mvcc, txn
+from ostraka.database import buckets, compaction, error_messages, keyspaces, lease, members, mvcc, results, txn
 from ostraka.database.alarms import AlarmKind, Alarms
 from ostraka.database.auth import AuthState
 from ostraka.database.commands import (
@@ -29,6 +29,7 @@ from ostraka.database.commands import (
     Calls,
     CallsDone,
     ChangeRing,
+    CheckSize,
     ClientCommand,
     ClusterVersion,
     Command,
@@ -39,7 +40,6 @@ from ostraka.database.commands import (
     CreateKeyspace,
     DatabaseStatus,
     DeleteBucket,
-    DeleteDone,
     DeleteKeyspace,
     DeleteRange,
     Done,
@@ -90,11 +90,13 @@ from ostraka.database.commands import (
     TokenExpire,
     TokenRenew,
     Txn,
+    TxnDone,
     UpdateMember,
     decode_command,
     encode,
 )
 from ostraka.database.digest import StateDigest, TrackedTable
+from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.database.users import NOBODY, Caller, ReadAuth
@@ -112,6 +114,8 @@ SWEEP_CHANGES_PER_COMMAND = 200
 _UNKNOWN_COMMAND: Final = encode(error_messages.UNKNOWN_COMMAND)
 REPEATED_AFTER_LOGIN: Final = {encode(error_messages.USER_EMPTY), encode(error_messages.AUTH_OLD_REVISION)}
 """Refusals after which the member or the client repeats the request under its old number. So a session keeps none."""
+_REPLY_DISCARDED: Final = encode(error_messages.REPLY_DISCARDED)
+_RESULTS_OMITTED: Final = encode(error_messages.RESULTS_OMITTED)
 _REPLY_OF_ANOTHER_USER: Final = encode(error_messages.REPLY_OF_ANOTHER_USER)
 # Compiled code reads a constant of its own module much faster than an imported name.
 _decode_command: Final = decode_command
@@ -153,11 +157,11 @@ class Database:
         """
         self._certified = certified
         self._make_application = make_application
-        self._origin = 0  # The member that the present batch comes from.
-        self._submitter = 0  # The member that submitted the present command; 0: a client.
+        self._origin = self._submitter = 0  # The members that sent the present batch and command; 0: a client.
         self._index = self._position = 0  # The present entry, and the position of the present request in it, from 1.
         self._now: ClusterTime = 0  # The cluster time of the present entry.
         self._changes: list[Change] = []
+        self._budget = ResultBudget()  # That of the present entry.
         self._members_changed = False  # True if the present entry has changed members or their addresses.
         self._notices: list[Command] = []
         self._user = ""  # The user of the current command; "" if it has none.
@@ -219,7 +223,7 @@ class Database:
         self._application = None if make is None else make(self._tracked, self._certified)
         self._choose_handlers()
 
-    def apply(self, entry: Entry, table: Table) -> Outcome:
+    def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
         """Execute the entry. Errors in a client's request are replies, never exceptions.
 
         A batch that can't be decoded has no replies. This is the same on all replicas.
@@ -233,13 +237,14 @@ class Database:
         before = encode(self._state)
         self._index, self._position, self._changes, self._now = entry.index, 0, [], entry.stamp
         self._notices = []
-        replies = []
+        self._budget = budget = ResultBudget(self._state.cluster_version >= results.STRICT_VERSION)
+        replies: list[list[bytes]] = []
         for batch in entry.batches:
             try:
                 requests = unpack(batch.requests)
             except UNDECODABLE:
                 requests = ()
-            self._origin = batch.origin
+            self._origin, budget.awaited = batch.origin, awaited is None or len(replies) in awaited
             replies.append([self._execute_once(request) for request in requests])
         self._sessions.save()
         if self._application is not None:
@@ -261,11 +266,13 @@ class Database:
             self.load(table)
         if type(query) is ReadCurrent:  # The most frequent query: handled first, without `match`.
             return self._state.revision, mvcc.rows_of(table, query.keys)
+        if type(query) is CheckSize:
+            return self._size_error(query.txn)
         match query:
             case Range():
-                return self._range(query)
+                return mvcc.read(table, query, self._state.revision, self._state.compact_revision)
             case Txn() if txn.is_read_only(query):
-                return self._txn(query)
+                return self._execute_txn(query, ResultBudget())
             case ReadHistory():
                 return self._history(query)
             case ListMembers():
@@ -333,16 +340,26 @@ class Database:
             return self._begin_signed_session(request) if request.signature else self._execute(request.payload)
         earlier = self._sessions.earlier_reply(request, self._index, self._position)
         if earlier is None:
-            self._submitter, self._user = 0, ""
-            reply = self._execute(request.payload)
-            if reply not in REPEATED_AFTER_LOGIN:
-                self._sessions.keep_reply(request, reply, self._user)
-            return reply
+            return self._execute_in_session(request)
         if isinstance(earlier, Failure):
             return encode(earlier)
         reply, user = reply_and_user(earlier)
         if self._auth.enabled and (not user or user != _user_of(request.payload)):
             return _REPLY_OF_ANOTHER_USER
+        return reply
+
+    def _execute_in_session(self, request: Request) -> bytes:
+        """Execute a session's new request, and store its reply."""
+        budget = self._budget
+        self._submitter, self._user, budget.result_bytes, budget.in_session = 0, "", 0, True
+        reply = self._execute(request.payload)
+        budget.in_session = False
+        if not budget.is_storable:
+            self._sessions.keep_reply(request, _REPLY_DISCARDED, self._user)
+        elif reply == _RESULTS_OMITTED:  # An older member stores the results, and discards other replies for them.
+            self._sessions.keep_reply(request, reply, self._user, budget.result_bytes)
+        elif reply not in REPEATED_AFTER_LOGIN:
+            self._sessions.keep_reply(request, reply, self._user)
         return reply
 
     def _execute(self, payload: bytes) -> bytes:
@@ -354,28 +371,32 @@ class Database:
 
     def _put(self, command: Put) -> Reply:
         state = self._state
+        with_results: Failure | bool = True
+        if command.prev_kv or command.ignore_value:
+            cost = Cost(self._budget.strict)
+            cost.add(self._table, (command,), state.revision)
+            if not isinstance(with_results := self._budget.admit(cost), bool):
+                return with_results
         revision = state.revision + 1
         done = mvcc.put(self._table, command, revision, 0)
         if not isinstance(done, tuple):  # Much faster than `isinstance(done, Failure)`.
             return done
         old, new = done
         state.revision = revision
-        self._changes.append(_Change(revision, command.key, old, new))
-        return _PutDone(revision, old if command.prev_kv else None)
+        self._changes.append(_Change(revision, command.key, mvcc.kept(old), new))
+        return _PutDone(revision, old if command.prev_kv else None) if with_results else error_messages.RESULTS_OMITTED
 
     def _delete_range(self, command: DeleteRange) -> Reply:
-        state = self._state
-        revision = state.revision + 1
-        deleted = mvcc.delete_range(self._table, command, revision, 0)
-        if isinstance(deleted, Failure):
-            return deleted
-        if deleted:
-            state.revision = revision
-            self._changes += [Change(revision, old.key, old, None) for old in deleted]
-        return DeleteDone(state.revision, len(deleted), tuple(deleted) if command.prev_kv else ())
+        return self._execute_alone(command)
 
-    def _range(self, query: Range) -> Reply:
-        return mvcc.read(self._table, query, self._state.revision, self._state.compact_revision)
+    def _range(self, command: Range) -> Reply:
+        # Unlike a transaction, a single read ignores a negative revision.
+        return self._execute_alone(command if command.revision >= 0 else msgspec.structs.replace(command, revision=0))
+
+    def _execute_alone(self, operation: DeleteRange | Range) -> Reply:
+        """Execute an operation that may have large results, as the only one of a transaction."""
+        done = self._txn(Txn((), (operation,)))
+        return done.responses[0] if isinstance(done, TxnDone) else done
 
     def _history(self, query: ReadHistory) -> HistoryPage:
         state = self._state
@@ -385,11 +406,20 @@ class Database:
         changes = [Change(pair.mod_revision, pair.key, None, pair if pair.version else None) for pair in pairs]
         return HistoryPage(changes, state.revision if upto is None else upto, state.compact_revision)
 
+    def _size_error(self, command: Txn) -> Failure | None:
+        state = self._state
+        if state.cluster_version >= results.STRICT_VERSION:
+            return None
+        return txn.size_error(self._table, command, state.revision, state.compact_revision)
+
     def _txn(self, command: Txn) -> Reply:
+        return self._execute_txn(command, self._budget)
+
+    def _execute_txn(self, command: Txn, budget: ResultBudget) -> Reply:
         state = self._state
         if refused := txn.txn_error(command):
             return refused.failure
-        done, changes = txn.execute(self._table, command, state.revision, state.compact_revision)
+        done, changes = txn.execute(self._table, command, state.revision, state.compact_revision, budget)
         if changes:
             state.revision += 1
             self._changes += changes
@@ -401,18 +431,20 @@ class Database:
             return error_messages.COMPACTED
         if command.revision > state.revision:
             return error_messages.FUTURE_REVISION
-        self._changes = [self._with_previous_value(change) for change in self._changes]
+        self._read_previous_values()
         start = compaction.sweep_start(state.compact_revision)
         state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
         state.compact_revision = command.revision
         return CompactDone(state.revision)
 
-    def _with_previous_value(self, change: Change) -> Change:
-        """The change with its full previous value. After a compaction, watchers can't read it from the history."""
-        if change.old is None or change.old.key:
-            return change
-        (row,) = mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1)
-        return Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
+    def _read_previous_values(self) -> None:
+        """Complete this entry's changes, as far as memory allows: after a compaction, the history lacks the values."""
+        room = results.MAX_RESULT_BYTES
+        for at, change in enumerate(self._changes):
+            if change.old is not None and not change.old.key and room > 0:
+                for row in mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1):
+                    self._changes[at] = change = Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
+            room -= 0 if change.old is None else len(change.old.value)
 
     def _sweep_on_demand(self, command: Sweep) -> Reply:
         if self._state.sweep_from is not None:
@@ -447,12 +479,11 @@ class Database:
         state = self._state
         keys = lease.attached_keys(self._table, ended)
         state.revision += bool(keys)
-        for sub, key in enumerate(keys):
-            deleted = mvcc.delete_range(self._table, DeleteRange(key), state.revision, sub)
-            assert not isinstance(deleted, Failure) and len(deleted) == 1, (
-                f"{key!r} is attached to lease {ended}, and does not exist"
-            )
-            self._changes.append(Change(state.revision, key, deleted[0], None))
+        changes: list[Change] = []
+        for key in keys:
+            mvcc.delete_into(changes, self._table, DeleteRange(key), state.revision)
+        assert len(changes) == len(keys), f"a key is attached to lease {ended}, and does not exist"
+        self._changes += changes
         self._leases.remove(ended)
 
     def _renew(self, command: LeaseRenew) -> Reply:
@@ -464,6 +495,10 @@ class Database:
         if known is None:
             return LeaseTimeLeft(self._state.revision, -1)
         keys = tuple(lease.attached_keys(self._table, command.id)) if command.keys else ()
+        cost = Cost(self._budget.strict)
+        cost.result_bytes = sum([results.PAIR_BYTES + len(key) for key in keys])
+        if (admitted := self._budget.admit(cost)) is not True:
+            return admitted or error_messages.RESULTS_OMITTED
         remaining = max(known.deadline - self._now, 0) // SECOND
         return LeaseTimeLeft(self._state.revision, remaining, known.ttl, keys)
 

@@ -28,7 +28,7 @@ from ostraka.database import error_messages, lease
 from ostraka.database.commands import DeleteRange, Failure, KeyValue, Put, Range, RangeDone
 from ostraka.database.digest import scan_in_slices
 from ostraka.database.etcd_enums import SortOrder, SortTarget
-from ostraka.model.machine import Table, TableView
+from ostraka.model.machine import Change, Table, TableView
 
 OPEN_END: Final = b"\0"
 """The `range_end` that means all keys from `key` on."""
@@ -48,7 +48,9 @@ BYTES_PER_ROW_COST: Final = 4 << 10
 """Bytes of a row that take as long to process as one small row."""
 
 UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
-"""A placeholder for a key's previous pair that a put has not read. Only this pair has an empty key."""
+"""A placeholder for a key's previous pair that was not read, or not kept. Only this pair has an empty key."""
+MAX_KEPT_VALUE_BYTES: Final = 1 << 10
+"""A `Change` keeps no larger previous value, since a short command can replace more data than fits into memory."""
 
 _CHANGE_ID: Final = 9
 """The offset of a row's own change id."""
@@ -56,6 +58,8 @@ _LINKS: Final = _CHANGE_ID + CHANGE_ID_BYTES
 """The offset of a row's links to earlier changes."""
 _LARGE_BYTES: Final = 4 << 10
 """Minimum size in bytes of a large row. It is decoded without a copy, and the result is not cached, to save memory."""
+_SPARE_PAIRS: Final = 16
+"""Pairs beyond twice its limit that a sorted read collects, so that it sorts less often."""
 _LINK_FACTOR: Final = 64
 """Level n links to changes whose number is a multiple of this factor's n-th power."""
 _FIRST_HEADER: Final = bytes([0, 0, 0, 0, 0, 0, 0, 0, 1])
@@ -293,7 +297,30 @@ def delete_range(table: Table, command: DeleteRange, revision: int, sub: int) ->
     """
     if not command.key:
         return error_messages.EMPTY_KEY
-    deleted = []
+    return list(_delete_each(table, command, revision, sub))
+
+
+def delete_into(
+    changes: list[Change], table: Table, command: DeleteRange, revision: int, with_results: bool = True
+) -> tuple[KeyValue, ...]:
+    """Delete the keys of a valid command. Returns them if it has `prev_kv`, and the results are wanted.
+
+    `changes`: the earlier changes of this revision. The deletions are appended.
+    """
+    previous = []
+    for old in _delete_each(table, command, revision, len(changes)):
+        changes.append(Change(revision, old.key, kept(old), None))
+        if with_results and command.prev_kv:
+            previous.append(old)
+    return tuple(previous)
+
+
+def kept(old: KeyValue | None) -> KeyValue | None:
+    """The previous pair as a `Change` has it. Watchers read a large one from the history."""
+    return old if old is None or len(old.value) <= MAX_KEPT_VALUE_BYTES else UNREAD
+
+
+def _delete_each(table: Table, command: DeleteRange, revision: int, sub: int) -> Iterator[KeyValue]:
     for at, row in enumerate(current_rows(table, command.key, command.range_end), sub):
         old, change_id = decode_pair(row), encode_change_id(revision, at)
         row = next_header(row, change_id) + _encode(KeyValue(old.key, 0, revision, 0, b""))
@@ -301,8 +328,7 @@ def delete_range(table: Table, command: DeleteRange, revision: int, sub: int) ->
         table.delete(b"c" + old.key)
         table.put(b"d" + old.key, row)
         table.append(b"h" + change_id, row)
-        deleted.append(old)
-    return deleted
+        yield old
 
 
 def history(table: TableView, first: int) -> Iterator[KeyValue]:
@@ -447,8 +473,13 @@ def read_in_pieces(
             if not filtered or matches_filters(query, pair):
                 if query.keys_only and not by_value:
                     pair = msgspec.structs.replace(pair, value=b"")
-                size += len(pair.value)
+                size += len(pair.key) + len(pair.value)
                 pairs.append(pair)
+                if (
+                    query.limit > 0 and len(pairs) > 2 * query.limit + _SPARE_PAIRS
+                ):  # The others can't be in the result.
+                    _sort(query, pairs)
+                    del pairs[query.limit + 1 :]
         elif known_count is not None:
             break
         count += 1
@@ -511,10 +542,14 @@ def matches_filters(query: Range, pair: KeyValue) -> bool:
     )
 
 
-def sorted_and_limited(query: Range, pairs: list[KeyValue], revision: int, count: int) -> RangeDone:
-    """Sort the pairs and apply the limit."""
+def _sort(query: Range, pairs: list[KeyValue]) -> None:
     if query.sort_order != SortOrder.NONE or query.sort_target != SortTarget.KEY:
         pairs.sort(key=_SORT_KEYS[query.sort_target], reverse=query.sort_order == SortOrder.DESCEND)
+
+
+def sorted_and_limited(query: Range, pairs: list[KeyValue], revision: int, count: int) -> RangeDone:
+    """Sort the pairs and apply the limit."""
+    _sort(query, pairs)
     more = 0 < query.limit < len(pairs)
     if more:
         del pairs[query.limit :]

@@ -126,10 +126,11 @@ class Sessions:
             return error_messages.REQUEST_NOT_NUMBERED
         return error_messages.REPLY_DISCARDED if number <= session.floor else None
 
-    def keep_reply(self, request: Request, reply: bytes, user: str = "") -> None:
+    def keep_reply(self, request: Request, reply: bytes, user: str = "", size: int = 0) -> None:
         """Store the reply to an executed request. If there are too many, the lowest numbers' replies are discarded.
 
-        `user`: the only user who may see the reply while auth is enabled; "": nobody.
+        `user`: the only user who may see the reply while auth is enabled; "": nobody. `size`: the size that counts,
+        if it is not that of `reply`.
         """
         client, number = request.client, request.number
         if user:
@@ -137,12 +138,13 @@ class Sessions:
         session = self._by_client.get(client)
         if session is None:
             return  # The request itself began a new session, for which this one was evicted.
-        while session.replies and (len(session.replies) >= MAX_REPLIES or session.size + len(reply) > MAX_REPLY_BYTES):
+        size = size or len(reply)
+        while session.replies and (len(session.replies) >= MAX_REPLIES or session.size + size > MAX_REPLY_BYTES):
             lowest = min(session.replies)
             self._discard_reply(client, session, lowest)
             session.floor = max(session.floor, lowest)
-        session.replies[number] = len(reply)
-        session.size += len(reply)
+        session.replies[number] = size
+        session.size += size
         self._table.put(reply_key(client, number), reply)
 
     def save(self) -> None:

@@ -3,7 +3,7 @@
 All errors are found before anything is written, so a transaction is never executed in part. `txn_error` finds errors
 that do not depend on the state; the member that receives the transaction checks it, too, before proposing it. Then the
 comparisons choose a branch, also in nested transactions, all against the state before the transaction. `_branch_error`
-finds the errors of this branch.
+finds the errors of this branch, and `results` checks its size.
 
 Departs: etcd's server crashes if a transaction deletes "all keys from k on" and then puts one of them with
          `ignore_value`. Here the reply is that the key is not found, and nothing is executed.
@@ -33,6 +33,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import OPEN_END
+from ostraka.database.results import Cost, ResultBudget
 from ostraka.model.machine import Change, Table
 
 MAX_TXN_DEPTH: Final = 64
@@ -106,14 +107,30 @@ def has_puts(txn: Txn) -> bool:
     )
 
 
-def execute(table: Table, txn: Txn, revision: int, compact_revision: int) -> tuple[TxnDone | Failure, list[Change]]:
-    """Execute a transaction without `txn_error` on a store that is at `revision`. Returns its result and changes."""
-    branch = _choose_branch(table, txn)
-    refused = _branch_error(table, branch, revision, compact_revision)
-    if refused is not None:
-        return refused, []
+def execute(
+    table: Table, txn: Txn, revision: int, compact_revision: int, budget: ResultBudget | None = None
+) -> tuple[TxnDone | Failure, list[Change]]:
+    """Execute a transaction without `txn_error` on a store that is at `revision`. Returns its result and changes.
+
+    `budget`: limits the results. With the result `RESULTS_OMITTED`, the transaction was executed.
+    """
+    cost = Cost(budget is not None and budget.strict)
+    branch = _measured_branch(table, txn, revision, compact_revision, cost)
+    if not isinstance(branch, _Branch):
+        return branch, []
+    with_results = budget is None or budget.admit(cost)
+    if not isinstance(with_results, bool):
+        return with_results, []
     changes: list[Change] = []
-    return _execute_branch(table, branch, revision, compact_revision, changes), changes
+    done = _execute_branch(table, branch, revision, compact_revision, changes, with_results)
+    return done if with_results else error_messages.RESULTS_OMITTED, changes
+
+
+def size_error(table: Table, txn: Txn, revision: int, compact_revision: int) -> Failure | None:
+    """The error if a transaction without `txn_error` would exceed the limits of `results` now. Nothing is executed."""
+    cost = Cost()
+    _measured_branch(table, txn, revision, compact_revision, cost)
+    return cost.refusal
 
 
 # ---- Errors that do not depend on the state --------------------------------------------------------------------------
@@ -225,19 +242,33 @@ class _Branch:
         self.nested = nested  # The chosen branches of the transactions in `operations`, in their order.
 
 
-def _choose_branch(table: Table, txn: Txn) -> _Branch:
-    succeeded = all(_is_true(table, compare) for compare in txn.compares)
+def _measured_branch(table: Table, txn: Txn, revision: int, compact_revision: int, cost: Cost) -> _Branch | Failure:
+    """Choose the branch, check it, and count its cost."""
+    branch = _choose_branch(table, txn, cost)
+    refused = (cost.refusal if cost.strict else None) or _branch_error(table, branch, revision, compact_revision)
+    if refused is not None:
+        return refused
+    cost.add(table, _flat_operations(branch) if branch.nested else branch.operations, revision)
+    return branch
+
+
+def _choose_branch(table: Table, txn: Txn, cost: Cost) -> _Branch:
+    succeeded = all(_is_true(table, compare, cost) for compare in txn.compares)
     operations = txn.success if succeeded else txn.failure
-    return _Branch(succeeded, operations, [_choose_branch(table, each) for each in operations if type(each) is _Txn])
+    nested = [_choose_branch(table, each, cost) for each in operations if type(each) is _Txn]
+    return _Branch(succeeded, operations, nested)
 
 
-def _is_true(table: Table, compare: Compare) -> bool:
+def _is_true(table: Table, compare: Compare, cost: Cost) -> bool:
+    """The result of a comparison. It has no meaning if a strict `cost` has a refusal afterwards."""
     if not compare.range_end and (pair := mvcc.current(table, compare.key)) is not None:
         return _is_true_of(compare, pair)
-    pairs = [mvcc.decode_pair(row) for row in mvcc.current_rows(table, compare.key, compare.range_end)]
-    if not pairs:
-        return compare.target != _VALUE and _is_true_of(compare, _MISSING_KEY)
-    return all(_is_true_of(compare, pair) for pair in pairs)
+    is_empty = True
+    for row in mvcc.current_rows(table, compare.key, compare.range_end):
+        if (not cost.count_row(row) and cost.strict) or not _is_true_of(compare, mvcc.decode_pair(row)):
+            return False
+        is_empty = False
+    return not is_empty or (compare.target != _VALUE and _is_true_of(compare, _MISSING_KEY))
 
 
 def _is_true_of(compare: Compare, pair: KeyValue) -> bool:
@@ -278,11 +309,12 @@ def _branch_error(table: Table, branch: _Branch, revision: int, compact_revision
 
 
 def _execute_branch(
-    table: Table, branch: _Branch, before: int, compact_revision: int, changes: list[Change]
+    table: Table, branch: _Branch, before: int, compact_revision: int, changes: list[Change], with_results: bool
 ) -> TxnDone:
     """Execute a branch without `_branch_error`, which can't fail any more. Adds the changes to `changes`.
 
     `before`: the revision before the transaction. Each operation sees the effects of those before it.
+    `with_results`: if false, the responses lack all keys and values.
     """
     nested = iter(branch.nested)
     responses: list[Response] = []
@@ -291,18 +323,17 @@ def _execute_branch(
             put = mvcc.put(table, operation, before + 1, len(changes))
             assert type(put) is tuple, f"checked before: {put}"
             old, new = put
-            changes.append(_Change(before + 1, operation.key, old, new))
-            responses.append(_PutDone(before + 1, old if operation.prev_kv else None))
+            changes.append(_Change(before + 1, operation.key, mvcc.kept(old), new))
+            responses.append(_PutDone(before + 1, old if operation.prev_kv and with_results else None))
         elif type(operation) is _DeleteRange:
-            deleted = mvcc.delete_range(table, operation, before + 1, len(changes))
-            assert type(deleted) is list, f"checked before: {deleted}"
-            changes += [_Change(before + 1, old.key, old, None) for old in deleted]
-            previous = tuple(deleted) if operation.prev_kv else ()
-            responses.append(DeleteDone(before + bool(changes), len(deleted), previous))
-        elif type(operation) is _Range:
+            earlier = len(changes)
+            previous = mvcc.delete_into(changes, table, operation, before + 1, with_results)
+            responses.append(DeleteDone(before + bool(changes), len(changes) - earlier, previous))
+        elif type(operation) is _Txn:
+            responses.append(_execute_branch(table, next(nested), before, compact_revision, changes, with_results))
+        elif with_results:
+            assert type(operation) is _Range, "`txn_error` refuses empty operations"
             found = mvcc.read(table, operation, before + bool(changes), compact_revision)
             assert type(found) is RangeDone, f"checked before: {found}"
             responses.append(found)
-        else:
-            responses.append(_execute_branch(table, next(nested), before, compact_revision, changes))
     return _TxnDone(before + bool(changes), branch.succeeded, tuple(responses))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -44,7 +44,7 @@ class Table(TableView, Protocol):
 class Change(msgspec.Struct, frozen=True, gc=False):
     """The change of one key, for watchers. `old` is None for a creation, `new` is None for a deletion.
 
-    If a put has not read the previous value, `old` is `database.mvcc.UNREAD`, whose key is empty.
+    If the previous value is large, or was not read, `old` is `database.mvcc.UNREAD`, whose key is empty.
     """
 
     revision: int
@@ -68,8 +68,12 @@ class Machine(Protocol):
     All its state is in the table. An instance may only cache data that it can load from there again.
     """
 
-    def apply(self, entry: Entry, table: Table) -> Outcome:
-        """Execute the entry. Errors in a client's request are replies, never exceptions."""
+    def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
+        """Execute the entry. Errors in a client's request are replies, never exceptions.
+
+        `awaited`: the positions of the batches whose callers wait at this replica; None: all. Large replies to other
+        batches may be replaced by an error. This has no effect on the table.
+        """
 
     def read(self, query: Any, table: Table) -> Any:
         """Answer a query of the machine's own type from the applied state."""

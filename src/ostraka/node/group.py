@@ -57,6 +57,7 @@ TABLE_CACHE_BYTES: Final = 32 << 20
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
 """The same for each group of a sharded keyspace, since a member may have many of them."""
 
+_NO_CALLERS: Final[dict[int, tuple[Token, ...]]] = {}
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -384,7 +385,9 @@ class Group(Driver):
         self._host.load(self.id, effect.first, effect.last, effect.size, loaded)
 
     def _commit(self, effect: effects.Commit) -> None:
-        replies = {}
+        awaited: dict[Index, dict[int, tuple[Token, ...]]] = {}
+        for named in effect.named:
+            awaited.setdefault(named.index, {})[named.batch] = named.tokens
         began = self._host.clock.now()
         for entry in effect.entries:
             if self.table.pending_rows() > MAX_PENDING_ROWS:
@@ -392,9 +395,9 @@ class Group(Driver):
             assert entry.index == self.meta.index + 1, f"entry {entry.index} committed after {self.meta.index}"
             members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members
             self.has_partial_entry = True
-            outcome = self.machine.apply(entry, self.table)
+            callers = awaited.get(entry.index, _NO_CALLERS)
+            outcome = self.machine.apply(entry, self.table, callers)
             self.has_partial_entry = False
-            replies[entry.index] = outcome.replies
             self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
             size = entry.size()
             self.unflushed_bytes += size
@@ -408,11 +411,11 @@ class Group(Driver):
                     observer(entry, outcome)
             if outcome.members_changed:
                 self.on_members_changed()
+            if callers:  # Now, because the replies of all entries together may not fit into memory.
+                self.unflushed_time += self._host.clock.now() - began
+                self._answer(callers, outcome)
+                began = self._host.clock.now()
         self.unflushed_time += self._host.clock.now() - began
-        for named in effect.named:
-            for token, reply in zip(named.tokens, replies[named.index][named.batch], strict=True):
-                self._answers.pop(token)(reply, None)
-            self._host.metrics.proposals_committed += len(named.tokens)
         self.read_waiters.serve(self.applied)
         if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
             self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
@@ -420,6 +423,13 @@ class Group(Driver):
             self._host.commit_later(self)
         # This event can wait for the next turn, so it does not schedule one.
         self._events.append(events.Applied(self.applied, self._compactable_index()))
+
+    def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome) -> None:
+        """Pass an entry's replies to their callers. `callers`: their tokens, by the position of their batch."""
+        for batch, tokens in callers.items():
+            for token, reply in zip(tokens, outcome.replies[batch], strict=True):
+                self._answers.pop(token)(reply, None)
+            self._host.metrics.proposals_committed += len(tokens)
 
     def _read_at(self, effect: effects.ReadAt) -> None:
         self.read_waiters.wait(effect.index, effect.tokens)

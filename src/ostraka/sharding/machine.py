@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from itertools import islice
 from struct import Struct
 from typing import Any, Final, NoReturn
@@ -73,7 +73,7 @@ class GroupMachine(ABC):
     def answer(self, query: Any) -> Any:
         """Answer a query."""
 
-    def apply(self, entry: Entry, table: Table) -> Outcome:
+    def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
         """Execute the entry. Errors in a request are replies, never exceptions."""
         if table is not self._table:
             self.load(table)

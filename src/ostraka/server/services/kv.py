@@ -15,9 +15,10 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database.commands import (
-    Command,
+    CheckSize,
     Compact,
     CompactDone,
+    DeleteRange,
     Failure,
     Put,
     PutDone,
@@ -291,16 +292,26 @@ class KV:
             else:
                 propose(self.member, call, asked, _Compact(self.member, self._compact, call, ask.physical).answered)
 
-    def _propose_command(self, call: ServerCall, tally: Tally, command: Command, message: bytes, pack: Pack) -> None:
-        """Propose a command, unless the request is too large."""
+    def _propose_command(
+        self, call: ServerCall, tally: Tally, command: DeleteRange | Txn, message: bytes, pack: Pack
+    ) -> None:
+        """Propose a command, unless the request or its results are too large."""
         if len(message) > self._max_request_bytes:
             refuse(call, tally, TOO_LARGE, self.detail(TOO_LARGE, message))
             return
         asked = request_of(self.member, call, command)
         if isinstance(asked, tuple):
             refuse(call, tally, asked)
+        elif (failure := self._size_error(call, command)) is not None:
+            refuse(call, tally, (failure.code, failure.message))
         else:
             propose(self.member, call, asked, _Write(self.member, tally, call, pack).answered)
+
+    def _size_error(self, call: ServerCall, command: DeleteRange | Txn) -> Failure | None:
+        """The error for too large results, in a cluster whose members would execute the command all the same."""
+        member = self.member
+        failure: Failure | None = member.query(CheckSize(command if isinstance(command, Txn) else Txn((), (command,))))
+        return failure if failure is not None and member.access.command_refusal(call, command) is None else None
 
     def detail(self, refusal: Refusal, message: bytes) -> str:
         """The details of a refusal, for `ostraka-detail`."""

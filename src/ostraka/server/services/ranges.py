@@ -75,7 +75,7 @@ MAX_PAGES_BETWEEN: Final = 8
 """Maximum number of pages whose keys are read to find the count of a later page. More members than this are rare."""
 
 MAX_VALUE_BYTES: Final = 256 << 20
-"""Maximum size of the values in the reply to one range read, in bytes."""
+"""Maximum size of the keys and values in the reply to one range read, in bytes."""
 
 RANGE_TOO_LARGE: Final[Refusal] = (
     Status.RESOURCE_EXHAUSTED,

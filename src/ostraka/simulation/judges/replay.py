@@ -216,6 +216,6 @@ def _are_same_changes(found: Sequence[Change], complete: Sequence[Change]) -> bo
 
 def _summarized(change: Change) -> Change:
     """The change as a put reports it if it has not read the previous value."""
-    if change.old is None or change.new is None:
+    if change.old is None:
         return change
     return replace(change, old=UNREAD)

@@ -1,0 +1,145 @@
+"""Limits on the results of commands, which are checked before a command writes or builds anything.
+
+A short transaction can ask for the same large value thousands of times, and every member executes it. So `Cost` first
+adds up the results without keeping them, and `ResultBudget` decides. Both depend only on the table and the log.
+
+Evidence: tests/database/test_results.py. Reasons: docs/decisions/0024-results-are-measured-first.md.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable
+from typing import Final
+
+from ostraka.database import error_messages, mvcc
+from ostraka.database.commands import DeleteRange, Failure, Put, Range
+from ostraka.database.etcd_enums import SortTarget
+from ostraka.model.machine import TableView
+
+STRICT_VERSION: Final = 12  # From this cluster version on, a command above the limits is refused.
+MAX_RESULT_BYTES = 64 << 20  # Keys and values in the results of one command.
+MAX_ENTRY_RESULT_BYTES = 128 << 20  # The same for all commands of one log entry.
+MAX_READ_ROWS = 4_000_000  # Rows that the comparisons and reads of one command go through. A large row counts more.
+MAX_STORED_RESULT_BYTES = 4 << 20  # A session stores no reply with larger results.
+SMALL_RESULT_BYTES: Final = 64 << 10  # Results up to this size are built on all members, so that they can be compared.
+PAIR_BYTES: Final = 100  # The size that each key in a result counts in addition to its name and value.
+
+
+class Cost:
+    """The estimated cost of a command's operations. Counting ends as soon as a limit is exceeded.
+
+    Each operation is counted as if it saw the keys before the command, and also all earlier puts of the command.
+    """
+
+    def __init__(self, strict: bool = True) -> None:
+        """`strict`: see `ResultBudget`. Without it, the limits are twice as high."""
+        self.strict: Final = strict
+        self.result_bytes = 0
+        self.copied_bytes = 0  # Values that puts with `ignore_value` write again.
+        self._max_bytes: Final = MAX_RESULT_BYTES if strict else 2 * MAX_RESULT_BYTES
+        self._rows_left = MAX_READ_ROWS if strict else 2 * MAX_READ_ROWS
+        self._puts: Final[list[tuple[bytes, int]]] = []  # Keys with the sizes of their values, sorted.
+
+    @property
+    def refusal(self) -> Failure | None:
+        """The error if a limit is exceeded."""
+        if self.result_bytes + self.copied_bytes > self._max_bytes:
+            return error_messages.RESULTS_TOO_LARGE
+        return error_messages.READS_TOO_MANY if self._rows_left < 0 else None
+
+    def count_row(self, row: bytes) -> bool:
+        """Count a row that is read. Returns False if there are too many."""
+        self._rows_left -= 1 + len(row) // mvcc.BYTES_PER_ROW_COST
+        return self._rows_left >= 0
+
+    def add(self, table: TableView, operations: Iterable[object], revision: int) -> None:
+        """Count valid operations. `revision`: the store's current one."""
+        puts: list[tuple[bytes, int]] = []  # Those since the last read. Most commands have no read after them.
+        for operation in operations:
+            if type(operation) is Put:
+                size = len(operation.value)
+                if operation.prev_kv or operation.ignore_value:
+                    size = self._add_put(table, operation)
+                puts.append((operation.key, size))
+            elif type(operation) is Range:
+                while puts:
+                    insort(self._puts, puts.pop())
+                self._add_read(table, operation, revision)
+            elif type(operation) is DeleteRange and operation.prev_kv:
+                self._add_read(table, Range(operation.key, operation.range_end), revision)
+
+    def _add_put(self, table: TableView, put: Put) -> int:
+        """Count a put that reads its key. Returns the size of the new value."""
+        old = mvcc.current(table, put.key) if self.refusal is None else None
+        if old is None:
+            return len(put.value)
+        if put.prev_kv:
+            self.result_bytes += PAIR_BYTES + len(old.key) + len(old.value)
+        if not put.ignore_value:
+            return len(put.value)
+        if self.strict:
+            self.copied_bytes += len(old.value)
+        return len(old.value)
+
+    def _add_read(self, table: TableView, query: Range, revision: int) -> None:
+        if self.refusal is not None:
+            return
+        if 0 < query.revision < revision:
+            rows = mvcc.rows_at_revision(table, query.key, query.range_end, query.revision)
+        else:
+            rows = mvcc.current_rows(table, query.key, query.range_end)
+        has_values = not query.keys_only or query.sort_target == SortTarget.VALUE
+        wanted = query.limit if mvcc.is_limited_before_sorting(query) else mvcc.UNLIMITED_ROWS
+        room = self._max_bytes - self.result_bytes
+        total = largest = 0
+        for row in rows:
+            if not self.count_row(row) or (total > room and query.limit <= 0):
+                break
+            if wanted > 0 and not query.count_only and mvcc.matches_filters(query, pair := mvcc.decode_pair(row)):
+                size = PAIR_BYTES + len(pair.key) + (len(pair.value) if has_values else 0)
+                total, largest, wanted = total + size, max(largest, size), wanted - 1
+        for key, value_bytes in self._puts_in(query):
+            self._rows_left -= 1
+            size = 0 if query.count_only else PAIR_BYTES + len(key) + (value_bytes if has_values else 0)
+            total, largest = total + size, max(largest, size)
+        self.result_bytes += total if query.limit <= 0 else min(total, query.limit * largest)
+
+    def _puts_in(self, query: Range) -> list[tuple[bytes, int]]:
+        puts, end = self._puts, query.range_end or query.key + b"\0"
+        stop = len(puts) if end == mvcc.OPEN_END else bisect_left(puts, (end, 0))
+        return puts[bisect_left(puts, (query.key, 0)) : stop]
+
+
+class ResultBudget:
+    """Decides for the commands of a log entry if they are executed, and if their results are built."""
+
+    def __init__(self, strict: bool = True) -> None:
+        """`strict`: commands above the limits are refused.
+
+        Otherwise the cluster may have older members, which execute every command. Then such a command is executed, and
+        only its reply is replaced by `RESULTS_OMITTED`.
+        """
+        self.strict: Final = strict
+        self.awaited = True  # True if a caller of this member waits for the reply to the present command.
+        self.in_session = False  # True if a session stores that reply.
+        self.result_bytes = 0  # The results of the last admitted command.
+        self._room = MAX_ENTRY_RESULT_BYTES if strict else 2 * MAX_ENTRY_RESULT_BYTES
+
+    @property
+    def is_storable(self) -> bool:
+        """True if a session stores the reply to the last admitted command."""
+        return not self.strict or self.result_bytes <= MAX_STORED_RESULT_BYTES
+
+    def admit(self, cost: Cost) -> Failure | bool:
+        """The refusal of a command; or True to execute it, or False to execute it without building its results."""
+        size, refusal = cost.result_bytes + cost.copied_bytes, cost.refusal
+        if refusal is None and size > self._room:
+            refusal = error_messages.TOO_MANY_REQUESTS
+        if refusal is not None and self.strict:
+            return refusal
+        self.result_bytes = cost.result_bytes
+        if refusal is not None:
+            return False
+        self._room -= size
+        return self.awaited or cost.result_bytes <= SMALL_RESULT_BYTES or (self.in_session and self.is_storable)

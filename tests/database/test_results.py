@@ -1,0 +1,164 @@
+"""Limits on results: no command in the log exhausts the memory of the members."""
+
+from __future__ import annotations
+
+import tracemalloc
+from contextlib import contextmanager
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.database import commands as c
+from ostraka.database import error_messages, results
+from ostraka.database.etcd_enums import CompareResult, SortOrder, SortTarget
+from ostraka.model.requests import Request
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase, entry
+from tests.server.scripted import World
+
+MB = 1 << 20
+VALUE = bytes(MB)
+ALL = (b"k", b"l")
+
+
+def database(version: int = 12, keys: int = 1, value: bytes = VALUE) -> LocalDatabase:
+    db = LocalDatabase(DictTable())
+    db.do(c.ClusterVersion(version))
+    db.do(c.LeaseGrant(7, 60))
+    for number in range(keys):
+        db.do(c.Put(b"k%d" % number, value, 7))
+    db.changes.clear()
+    return db
+
+
+def gets(count: int, first: c.Operation | None = None, get: c.Range | None = None) -> c.Txn:
+    return c.Txn((), (first or c.Put(b"mark"), c.Txn((), (get or c.Range(b"k0"),) * count)))
+
+
+@contextmanager
+def at_most(megabytes: int):
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < megabytes * MB
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.fixture
+def low_limits(monkeypatch):
+    monkeypatch.setattr(results, "MAX_RESULT_BYTES", 8 * MB)
+    monkeypatch.setattr(results, "MAX_ENTRY_RESULT_BYTES", 16 * MB)
+
+
+def test_a_transaction_with_huge_results_is_refused_before_they_are_built():
+    db = database()
+    with at_most(8):
+        assert db.do(gets(300)) == error_messages.RESULTS_TOO_LARGE
+        assert db.database.read(gets(300, c.Range(b"k0")), db.table) == error_messages.RESULTS_TOO_LARGE
+    assert not db.changes
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        gets(20, c.Put(b"new", VALUE), c.Range(b"new")),
+        gets(20, c.Put(b"new", VALUE), c.Range(b"n", b"\0", limit=1)),
+        gets(20, c.Put(b"n" * MB), c.Range(b"n", b"o", keys_only=True)),
+        gets(20, get=c.Range(b"k0", revision=2)),
+        gets(1, get=c.Range(*ALL)),
+        c.Range(*ALL),
+        c.DeleteRange(*ALL, prev_kv=True),
+        c.Txn((), tuple(c.Put(b"k%d" % number, prev_kv=True) for number in range(20))),
+        c.Txn((), tuple(c.Put(b"k%d" % number, ignore_value=True) for number in range(20))),
+    ],
+    ids=range(9),
+)
+def test_all_kinds_of_results_count(command, low_limits):
+    db = database(keys=20)
+    assert db.do(command) == error_messages.RESULTS_TOO_LARGE
+    assert not db.changes
+
+
+@pytest.mark.parametrize(
+    "get",
+    [
+        c.Range(*ALL, limit=1),
+        c.Range(*ALL, keys_only=True),
+        c.Range(*ALL, count_only=True),
+        c.Range(*ALL, min_mod_revision=61),
+        c.Range(*ALL, limit=1, sort_order=SortOrder.DESCEND, sort_target=SortTarget.CREATE),
+    ],
+)
+def test_small_results_from_large_ranges_need_little_memory(get, low_limits):
+    db = database(keys=60)
+    with at_most(30):
+        assert db.do(c.Txn((c.Compare(*ALL, relation=CompareResult.GREATER),), (c.Put(b"mark"), get))).succeeded
+
+
+@pytest.mark.parametrize("command", [c.DeleteRange(*ALL), c.Txn((), (c.DeleteRange(*ALL),)), c.LeaseRevoke(7)])
+def test_a_deletion_keeps_no_large_values(command):
+    db = database(keys=30)
+    with at_most(8):
+        db.do(command)
+    assert len(db.changes) == 30
+
+
+def test_the_keys_of_a_lease_count(low_limits):
+    db = database(keys=0)
+    for number in range(9):
+        db.do(c.Put(VALUE + bytes([number]), lease=7))
+    assert db.do(c.LeaseTimeToLive(7, keys=True)) == error_messages.RESULTS_TOO_LARGE
+
+
+def test_the_number_of_read_rows_is_limited(monkeypatch):
+    monkeypatch.setattr(results, "MAX_READ_ROWS", 1000)
+    db, compare = database(keys=100, value=b""), c.Compare(*ALL, relation=CompareResult.GREATER)
+    assert db.do(gets(11, get=c.Range(*ALL, count_only=True))) == error_messages.READS_TOO_MANY
+    assert db.do(c.Txn((compare,) * 11, (), (c.Put(b"mark"),))) == error_messages.READS_TOO_MANY
+    assert not db.changes
+    assert db.do(c.Txn((compare,) * 10)).succeeded
+
+
+@pytest.mark.parametrize("command", [gets(1), c.Put(b"k0", ignore_value=True)], ids=["results", "copies"])
+def test_the_commands_of_one_entry_are_limited_together(command, low_limits):
+    db = database()
+    replies = db.submit(*[Request(c.encode(command))] * 40)
+    assert replies.count(error_messages.TOO_MANY_REQUESTS) == 40 - len(db.changes) >= 24
+    assert not isinstance(db.do(command), c.Failure)
+
+
+@pytest.mark.parametrize(("in_session", "count"), [(False, 2), (False, 30), (True, 2), (True, 30)])
+def test_a_member_without_a_caller_builds_no_large_results_and_has_the_same_state(in_session, count):
+    asked, other = database(), database()
+    request = Request(c.encode(gets(count)), *((asked.session(), 1) if in_session else ()))
+    if in_session:
+        other.session()
+    assert len(asked.submit(request)[0].responses[1].responses) == count
+    with at_most(12 if in_session else 3):
+        other.database.apply(entry(asked.index, (request,)), other.table, awaited=())
+    assert other.database.digest(other.table) == asked.database.digest(asked.table)
+    if in_session:
+        (again,) = asked.submit(request)
+        assert again == error_messages.REPLY_DISCARDED if count == 30 else again.succeeded
+    assert len(asked.changes) == 1
+
+
+@pytest.mark.parametrize("version", [1, 11])
+def test_an_older_cluster_executes_the_writes_as_older_members_do(version):
+    db = database(version)
+    client = db.session()
+    small, huge = Request(c.encode(c.Put(b"small")), client, 1), Request(c.encode(gets(4032)), client, 2)
+    with at_most(8):
+        assert db.submit(small, huge, huge)[1:] == [error_messages.RESULTS_OMITTED] * 2
+    assert [change.key for change in db.changes] == [b"small", b"mark"]
+    assert db.submit(small) == [error_messages.REPLY_DISCARDED], "an older member has discarded it for the results"
+
+
+def test_in_an_older_cluster_the_asked_member_refuses(low_limits):
+    world = World()
+    world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=VALUE))
+    get, put = etcd.RequestOp(request_range={"key": b"k"}), etcd.RequestOp(request_put={"key": b"mark"})
+    (outcome,) = world.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(success=[put, *[get] * 9]))
+    assert outcome.message == error_messages.RESULTS_TOO_LARGE.message
+    assert not world.group.proposed

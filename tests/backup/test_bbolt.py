@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 from pathlib import Path
 
 import pytest
@@ -48,6 +49,41 @@ def test_a_file_with_several_levels_of_branches_is_read(tmp_path):
     rows = [(b"%01000d" % number, b"") for number in range(100)]  # At most three of these keys fit in a page.
     written(tmp_path / "db", [(b"key", rows)])
     assert contents(tmp_path / "db") == [(b"key", rows)]
+
+
+def check_tree(data: bytes, number: int, used: list[int], is_root: bool = True) -> tuple[bytes, int]:
+    """Check the rules of bbolt's node.go and tx_check.go below this page. Returns its first key and its height."""
+    start = number * bbolt.PAGE_BYTES
+    written, kind, rows, more = struct.unpack_from("<QHHI", data, start)
+    assert written == number
+    used += range(number, number + more + 1)
+    keys, heights = [], set()
+    for header in range(start + 16, start + 16 + 16 * rows, 16):
+        if kind == 1:
+            offset, size, below = struct.unpack_from("<IIQ", data, header)
+            first, height = check_tree(data, below, used, False)
+            assert first == data[header + offset : header + offset + size]
+            heights.add(height)
+        else:
+            is_bucket, offset, size, _ = struct.unpack_from("<IIII", data, header)
+            if is_bucket:
+                check_tree(data, struct.unpack_from("<Q", data, header + offset + size)[0], used)
+        keys.append(data[header + offset : header + offset + size])
+    assert keys == sorted(set(keys)) and len(heights) <= 1
+    assert rows >= (2 if kind == 1 else 0 if is_root else 1), f"page {number} has {rows} rows"
+    return keys[0] if keys else b"", max(heights, default=0) + 1
+
+
+@pytest.mark.parametrize("key_bytes", [17, 500, 1000, 1344, 1345, 2024, 2025, 4064, 4065, 32768])
+def test_trees_of_all_sizes_follow_the_rules_of_bbolt(key_bytes, monkeypatch):
+    """Each row has its own leaf. So the sizes include those at which a level gets its second page."""
+    for count in (*range(30), *(range(120, 128) if key_bytes == 17 else ()), 247):
+        monkeypatch.setattr(bbolt, "MAX_HELD_BYTES", count % 2 << 30)
+        buckets = [(b"key", [(number.to_bytes(key_bytes, "big"), bytes(3000)) for number in range(count)])]
+        data = b"".join(bbolt.write(buckets.copy))
+        used = [0, 1, 2]
+        check_tree(data, struct.unpack_from("<Q", data, 32)[0], used)
+        assert sorted(used) == list(range(len(data) // bbolt.PAGE_BYTES))
 
 
 @pytest.mark.parametrize("seed", range(100))

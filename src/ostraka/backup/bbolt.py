@@ -157,9 +157,16 @@ class _Level:
     def add(self, key: bytes, value: bytes) -> bool:
         """Add a row; in a branch, the value is a page number. Returns True if a page was completed for it."""
         size = _ROW_BYTES + len(key) + (len(value) if self._kind == _LEAF else 0)
-        completed = self._size + size > PAGE_BYTES and bool(self._rows)
-        if completed:
+        completed = self._size + size > PAGE_BYTES and len(self._rows) > (0 if self._kind == _LEAF else 2)
+        if completed and self._kind == _LEAF:
             self._complete_page()
+        elif completed:
+            # bbolt panics when it deletes rows below a branch with one child (node.go, `rebalance`). The new row may be
+            # the last one of this level. So its page begins with the row before it.
+            before = self._rows.pop()
+            self._size -= _ROW_BYTES + len(before[0])
+            self._complete_page()
+            self.add(*before)
         self._rows.append((key, value))
         self._size += size
         return completed

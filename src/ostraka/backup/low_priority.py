@@ -1,4 +1,8 @@
-"""Lets a backup take as little as possible from the server and its clients, which share the machine with it."""
+"""Limits the CPU time of a backup while the server and its clients need it, and guarantees the backup a share.
+
+A nice or idle process would get almost no time on a busy machine, and backups would never end. So the process keeps
+its priority, and pauses by itself.
+"""
 
 from __future__ import annotations
 
@@ -10,20 +14,18 @@ from typing import Final
 
 from ostraka.backup.bbolt import Row
 
-NICENESS: Final = 19
 ROWS: Final = 16  # Rows between two readings of the clocks.
 WORK: Final = 0.002  # Seconds of CPU time between two pauses.
-REST: Final = 7  # Length of a pause, as a multiple of the CPU time before it.
+SHARE: Final = 1 / 8  # The part of a core that a backup takes while other processes need the CPU.
 BUSY: Final = 1.5
 """If a piece of work takes more than this multiple of its CPU time, other processes need the CPU."""
 
 
 def lower_priority() -> None:
-    """Run this process only while other processes leave a CPU free."""
-    os.nice(NICENESS)
-    if hasattr(os, "SCHED_IDLE"):  # Only on Linux. There, a nice process still delays others when they wake up.
-        with contextlib.suppress(OSError):  # Some containers forbid it. The backup then works with its niceness alone.
-            os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    """Keep this process from interrupting others when it wakes up. Its share of the CPU stays the same."""
+    if hasattr(os, "SCHED_BATCH"):  # Only on Linux.
+        with contextlib.suppress(OSError):  # Some containers forbid it.
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
 
 
 def paced(rows: Iterator[Row]) -> Iterator[Row]:
@@ -36,6 +38,6 @@ def paced(rows: Iterator[Row]) -> Iterator[Row]:
         yield row
         if number % ROWS or (work := process_time() - worked) < WORK:
             continue
-        if monotonic() - began > BUSY * work:
-            sleep(REST * work)
+        if BUSY * work < (took := monotonic() - began) < work / SHARE:
+            sleep(work / SHARE - took)
         began, worked = monotonic(), process_time()

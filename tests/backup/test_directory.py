@@ -50,10 +50,22 @@ def test_a_name_may_contain_any_character(table, tmp_path):
     assert Path(report.saved).parent == tmp_path / "new" and Path(report.saved).exists()
 
 
-def test_a_clock_that_was_set_back_delays_the_next_backup_by_one_interval_at_most(table, tmp_path):
+def test_files_with_a_future_or_impossible_date_neither_delay_nor_replace_backups(table, tmp_path):
+    foreign = ["a-20990101T000000Z-1.db", "a-20990102T000000Z-1.db", "a-20261399T000000Z-1.db"]
+    for name in foreign:
+        (tmp_path / name).touch()
     backups = BackupDirectory(tmp_path, "a", HOUR, 2)
-    backups.save_if_due(table, NOON)
-    assert backups.save_if_due(table, NOON - 100 * HOUR).next_seconds == 3600
+    for hours in range(3):
+        assert backups.save_if_due(table, NOON + hours * HOUR).saved
+        assert backups.save_if_due(table, NOON + (hours + 0.25) * HOUR).next_seconds == 2700
+    names = ["a-20270131T130000Z-41.db", "a-20270131T140000Z-41.db"]
+    assert sorted(each.name for each in tmp_path.iterdir()) == sorted(foreign + names)
+
+
+def test_backups_continue_after_the_clock_was_set_back_and_the_earlier_ones_stay(table, tmp_path):
+    backups = BackupDirectory(tmp_path, "a", HOUR, 1)
+    paths = [backups.save_if_due(table, time).saved for time in (NOON, NOON - 100 * HOUR)]
+    assert sorted(map(str, tmp_path.iterdir())) == sorted(paths)
 
 
 def test_a_backup_leaves_a_part_of_the_disk_free(table, tmp_path, monkeypatch):
@@ -67,7 +79,7 @@ def test_a_backup_leaves_a_part_of_the_disk_free(table, tmp_path, monkeypatch):
 
 
 def test_the_module_reports_errors_on_standard_error(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(os, "nice", lambda increment: 0)
+    monkeypatch.setattr(directory, "lower_priority", lambda: None)
     monkeypatch.setattr(
         "sys.argv", ["directory", str(tmp_path / "no-table"), str(tmp_path / "backups"), "a", "60", "1"]
     )

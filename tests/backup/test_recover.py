@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import shutil
 from pathlib import Path
 from random import Random
@@ -35,6 +37,7 @@ from ostraka.database.users import ReadAuth
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.state_location import Descriptor
+from ostraka.storage import read_only
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 from ostraka.storage.rocks_store import RocksStore
@@ -122,6 +125,46 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path, capsys):
             assert main(["recover", *order, "--data-dir", str(tmp_path / "new")]) in (1, 2)
             assert error in capsys.readouterr().err
     assert not (tmp_path / "new").exists()
+
+
+def test_no_file_of_a_survivor_is_written(tmp_path):
+    """So its volume may be read-only."""
+    directory = Path(write(tmp_path / "n1", random_database(Random(4))))
+    paths = sorted(directory.rglob("*"))
+    for path in paths:
+        os.utime(path, (1, 1))
+    assert main(["recover", str(directory), "--data-dir", str(tmp_path / "new")]) == 0
+    assert [(path, path.stat().st_mtime) for path in sorted(directory.rglob("*"))] == [(path, 1) for path in paths]
+
+
+@pytest.mark.parametrize("code", [errno.EACCES, errno.EMFILE])
+def test_a_table_that_this_process_can_not_open_is_not_called_damaged(code, tmp_path, monkeypatch, capsys):
+    directory = write(tmp_path / "n1", random_database(Random(4)))
+
+    def refuse(*arguments):
+        raise Exception(f"IO error: While open a file for random read: 000009.sst: {os.strerror(code)}")
+
+    monkeypatch.setattr(read_only, "Families", refuse)
+    assert main(["recover", directory]) == 1
+    shown = capsys.readouterr().err
+    assert os.strerror(code) in shown and "no sign of damage" in shown and "backup" not in shown
+
+
+def test_keyspaces_are_saved_for_each_new_member_but_replace_no_other_file(tmp_path, capsys):
+    database = LocalDatabase(DictTable())
+    for command in (
+        ClusterVersion(COMMAND_VERSION),
+        InitialMembers(((1, ("http://127.0.0.1:1",)), (2, ("http://127.0.0.1:2",)))),
+        CreateKeyspace("orders", 2, (), (1, 2)),
+    ):
+        database.do(command)
+    arguments = ["recover", write(tmp_path / "n1", database), "--save-keyspaces", str(tmp_path / "saved")]
+    assert main(arguments) == main(arguments) == 0
+    (file,) = (tmp_path / "saved").iterdir()
+    assert file.stat().st_mode & 0o777 == 0o600
+    file.write_bytes(b"an older backup")
+    assert main(arguments) == 1 and "has other content" in capsys.readouterr().err
+    assert [each.read_bytes() for each in file.parent.iterdir()] == [b"an older backup"]
 
 
 NEWEST = [(b"again", b"3"), (b"changed", b"2")]

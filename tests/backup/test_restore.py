@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.backup import bbolt, new_directory
 from ostraka.backup.contents import open_backup, summary
-from ostraka.backup.export import MemberState, backup
+from ostraka.backup.export import MemberState, backup, read_state
 from ostraka.backup.restore import fill
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import (
@@ -37,8 +37,9 @@ from ostraka.database.users import ReadAuth
 from ostraka.errors import StorageError
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.process.config import ServerConfig
+from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
-from ostraka.storage.log_directory import DirectoryFiles
+from ostraka.storage.log_directory import DirectoryFiles, choose_log_directory, log_directory
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
@@ -180,11 +181,38 @@ def test_a_directory_with_files_is_refused(backup_file, tmp_path, capsys):
     assert "is not empty" in capsys.readouterr().err
 
 
+def test_a_new_volume_counts_as_empty(backup_file, tmp_path):
+    for name in ("new", "log"):
+        (tmp_path / name / "lost+found").mkdir(parents=True)
+    flags = ["--data-dir", str(tmp_path / "new"), "--wal-dir", str(tmp_path / "log")]
+    assert main(["snapshot", "restore", str(backup_file), *flags]) == 0
+    assert choose_log_directory(tmp_path / "new", tmp_path / "log") == log_directory(tmp_path / "new")
+    assert list(tmp_path.glob("log/wal-*")) and not list(tmp_path.glob("new/wal-*"))
+    assert len(list(tmp_path.glob("*/lost+found"))) == 2
+    assert main(["snapshot", "restore", str(backup_file), "--data-dir", str(tmp_path / "other"), *flags[2:]]) == 2
+    assert list(tmp_path.glob("log/wal-*")) and not (tmp_path / "other").exists()
+
+
+def test_a_restore_that_another_one_overtakes_changes_nothing(backup_file, tmp_path, monkeypatch):
+    arguments = ["snapshot", "restore", str(backup_file), "--data-dir", str(tmp_path / "new")]
+
+    def after_the_other(*given):
+        monkeypatch.undo()
+        assert main(arguments) == 0
+        return ThreadDisk(*given)
+
+    monkeypatch.setattr(new_directory, "ThreadDisk", after_the_other)
+    assert main(arguments) == 2
+    assert read_state(tmp_path / "new" / "table").database.revision > 1
+
+
 def test_a_failed_restore_leaves_an_empty_directory(backup_file, tmp_path, monkeypatch):
     def fail(*arguments: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(new_directory, "write_birth", fail)
+    monkeypatch.setattr(
+        ThreadDisk, "rename", lambda *given, rename=ThreadDisk.rename: (fail if given[2] == "table" else rename)(*given)
+    )
     assert main(["snapshot", "restore", str(backup_file), "--data-dir", str(tmp_path / "new")]) == 1
     assert list((tmp_path / "new").iterdir()) == []
 
@@ -202,6 +230,9 @@ def test_a_server_refuses_the_directory_of_an_interrupted_restore(backup_file, t
         main(["snapshot", "restore", str(backup_file), "--data-dir", str(tmp_path / "new")])
     with pytest.raises(StorageError, match="was interrupted: delete it"):
         new_directory.require_finished(tmp_path / "new")
+    monkeypatch.undo()
+    assert main(["snapshot", "restore", str(backup_file), "--data-dir", str(tmp_path / "new")]) == 0
+    new_directory.require_finished(tmp_path / "new")
 
 
 def test_the_id_of_the_new_cluster_depends_on_its_content(backup_file, tmp_path):

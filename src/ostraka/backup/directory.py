@@ -8,6 +8,7 @@ The process creates a backup if one is due, and reports the result as JSON.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sys
@@ -24,9 +25,9 @@ from ostraka.backup.export import backup, read_state, with_digest
 from ostraka.backup.export_keyspace import KeyspaceState, tables_in
 from ostraka.backup.low_priority import lower_priority
 from ostraka.errors import StorageError
+from ostraka.files import WholeFile
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import Timestamp
-from ostraka.storage.disk import sync_directory
 
 MIN_FREE_RATIO: Final = 0.1
 """The fraction of the disk that a backup must leave free, since the member's data may be on the same disk."""
@@ -84,42 +85,32 @@ class BackupDirectory:
         `make` returns the end of its name, and its content. Raises StorageError, OSError.
         """
         self._path.mkdir(parents=True, exist_ok=True)
-        saved = self.backups()
+        saved = self.backups(now)
         wait = self._interval - (now - saved[-1].time) if saved else timedelta()
         if wait > timedelta():
-            return BackupReport(min(wait, self._interval).total_seconds())
+            return BackupReport(wait.total_seconds())
         end, content = make()
         path = self._path / f"{self._prefix}{now.strftime(_TIME_FORMAT)}{end}{self._suffix}"
-        size = self._write(path, content)
-        for old in self.backups()[: -self._keep]:
-            old.path.unlink()
+        with WholeFile(path, f"{self._prefix}unfinished") as new:
+            new.file.writelines(self._check_free_space(content))
+            size = new.finish()
+        for old in self.backups(now)[: -self._keep]:
+            old.path.unlink(missing_ok=True)
         return BackupReport(self._interval.total_seconds(), str(path), size)
 
-    def backups(self) -> list[SavedBackup]:
-        """The complete backups of this member, the oldest first."""
+    def backups(self, now: datetime) -> list[SavedBackup]:
+        """The complete backups of this member up to this time, the oldest first.
+
+        A later date shows that a clock is wrong, or was. Such a file must not delay backups, or count as the newest
+        one. It must not be deleted either, since the wrong clock may be the present one.
+        """
         pattern = re.compile(re.escape(self._prefix) + r"(\d{8}T\d{6}Z)(-\d+)?" + re.escape(self._suffix))
         found = []
         for path in self._path.iterdir():
             if match := pattern.fullmatch(path.name):
-                found.append(SavedBackup(datetime.strptime(match[1], _TIME_FORMAT).replace(tzinfo=UTC), path))
-        return sorted(found)
-
-    def _write(self, path: Path, content: Iterator[bytes]) -> int:
-        """Write a backup, and rename it to `path` after its fsync. Returns its size in bytes."""
-        part = self._path / f"{self._prefix}unfinished.part"  # The next run overwrites it.
-        try:
-            with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                for piece in self._check_free_space(content):
-                    file.write(piece)
-                file.flush()
-                os.fsync(file.fileno())
-                size = file.tell()
-            part.replace(path)
-        except BaseException:
-            part.unlink(missing_ok=True)
-            raise
-        sync_directory(self._path)
-        return size
+                with contextlib.suppress(ValueError):  # There is no such date.
+                    found.append(SavedBackup(datetime.strptime(match[1], _TIME_FORMAT).replace(tzinfo=UTC), path))
+        return sorted(each for each in found if each.time <= now)
 
     def _check_free_space(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         """Return the pieces of a backup. Raises StorageError if the disk has too little space.

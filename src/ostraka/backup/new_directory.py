@@ -5,9 +5,11 @@ The table has a temporary name until the directory is complete. `require_finishe
 
 from __future__ import annotations
 
+import re
 import shutil
 import time
 from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
@@ -18,8 +20,9 @@ from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Index
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.node.state_location import APPLIED, Descriptor
 from ostraka.storage.birth_record import Birth, write_birth
-from ostraka.storage.disk import ThreadDisk, make_directories
+from ostraka.storage.disk import LOCK, ThreadDisk
 from ostraka.storage.identity import Identity
+from ostraka.storage.log_directory import SplitDisk, remember_log_directory
 from ostraka.storage.rocks_store import RocksStore
 from ostraka.storage.table import TABLE_DIRECTORY, Table
 from ostraka.storage.wal import Wal
@@ -28,45 +31,81 @@ FIRST_INDEX: Final = 1
 """The log position of the state. It is not 0, so that a member with an empty log can't continue from there."""
 
 _UNFINISHED: Final = "unfinished-table"
+_WRITTEN: Final = re.compile(r"(unfinished-table|table|birth|identity|log-directory|wal|wal-[0-9a-f]+)(\.new)?")
 
 Fill = Callable[[Table, Callable[[], None]], None]
 """Writes the state to a table. The second argument commits the rows so far; call it after some MB at the latest."""
 
 
 def write_directory(
-    directory: Path, identity: Identity, birth: Birth, fill: Fill, index: Index = FIRST_INDEX, stamp: ClusterTime = 0
+    directory: Path,
+    identity: Identity,
+    birth: Birth,
+    fill: Fill,
+    index: Index = FIRST_INDEX,
+    stamp: ClusterTime = 0,
+    wal_dir: Path | None = None,
+    allow_other_files: bool = False,
 ) -> None:
     """Write a data directory for a member of a new cluster, whose voters are those in `birth`.
 
-    `index`, `stamp`: log position and cluster time of the state.
+    `index`, `stamp`: log position and cluster time of the state. `wal_dir`: a separate directory for the log.
+    `allow_other_files`: the directories may have files with other names than a member's, which stay.
 
-    The directory must be missing or empty. If this fails, it is empty again. Raises ConfigurationError, StorageError,
-    OSError, and the errors of `fill`.
+    The directories must be missing or empty, or left from an interrupted call. If this fails, they are empty again.
+    Raises ConfigurationError, StorageError, OSError, and the errors of `fill`.
     """
-    if directory.exists() and any(directory.iterdir()):
-        raise ConfigurationError(f"--data-dir: {directory} is not empty: give a new directory; nothing was changed")
-    make_directories(directory)
-    disk = ThreadDisk(directory, lambda callback: None)
-    try:
-        _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, Members(birth.voters)))
-        write_birth(disk, msgspec.structs.replace(birth, index=index))
-        Wal.open(disk, identity, lambda group: ())[0].close()
-        disk.rename(_UNFINISHED, TABLE_DIRECTORY)
-        disk.flush_dir("restore")
-    except BaseException:
-        disk.close()
-        for entry in directory.iterdir():
+    directory, wal_dir = directory.absolute(), (wal_dir or directory).absolute()
+    flags = {wal_dir: "--wal-dir", directory: "--data-dir"}
+
+    def require_empty() -> None:
+        for path, flag in flags.items():
+            names = [each.name for each in path.iterdir() if each not in flags] if path.exists() else []
+            for name in sorted({*names} - {LOCK, "lost+found"}):
+                if not (is_unfinished(path) if _WRITTEN.fullmatch(name) else allow_other_files):
+                    raise ConfigurationError(
+                        f"{flag}: {path} is not empty, since it has {name}: give a new directory; nothing was changed"
+                    )
+
+    require_empty()
+    with ExitStack() as stack:
+        disks = {path: stack.enter_context(closing(ThreadDisk(path, lambda callback: None))) for path in flags}
+        require_empty()  # Another process may have filled them before they were locked.
+        disk = disks[directory]
+        try:
+            _remove_written(directory)
+            _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, Members(birth.voters)))
+            write_birth(disk, msgspec.structs.replace(birth, index=index))
+            remember_log_directory(disk, directory, wal_dir)
+            files = disk if wal_dir == directory else SplitDisk(disk, disks[wal_dir])
+            Wal.open(files, identity, lambda group: ())[0].close()
+            disk.rename(_UNFINISHED, TABLE_DIRECTORY)
+            disk.flush_dir("restore")
+        except BaseException:
+            for path in flags:
+                _remove_written(path)
+                (path / LOCK).unlink()
+            raise
+
+
+def _remove_written(directory: Path) -> None:
+    """Remove the files that `write_directory` writes. The mark of an interruption goes last."""
+    for entry in sorted(directory.iterdir(), key=lambda each: each.name == _UNFINISHED):
+        if _WRITTEN.fullmatch(entry.name):
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
-        raise
-    disk.close()
+
+
+def is_unfinished(directory: Path) -> bool:
+    """True if this data directory is being written, or if that was interrupted."""
+    return (directory / _UNFINISHED).exists()
 
 
 def require_finished(directory: Path) -> None:
     """Raise StorageError if the writing of this data directory was interrupted."""
-    if (directory / _UNFINISHED).exists():
+    if is_unfinished(directory):
         raise StorageError(
-            f"{directory} is incomplete, because `ostraka snapshot restore` was interrupted: delete it, and restore "
-            "the backup again"
+            f"{directory} is incomplete, because its restore is still running, or was interrupted: delete it, or run "
+            "`ostraka snapshot restore` or `ostraka recover` again"
         )
 
 

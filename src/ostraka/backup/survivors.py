@@ -5,6 +5,8 @@ The directories are not changed. The log entries after the last flush are applie
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from hashlib import blake2b
@@ -45,12 +47,13 @@ from ostraka.storage.damage import marked_damage
 from ostraka.storage.hard_state import Kept, read_hard_states
 from ostraka.storage.identity import Identity, read_identity
 from ostraka.storage.log_directory import DirectoryFiles, log_directory
-from ostraka.storage.read_only import ReadOnlyStore, keep_stopped
+from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_writing
 from ostraka.storage.segment import Record
 from ostraka.storage.table import TABLE_DIRECTORY
 from ostraka.storage.wal import read_undamaged_records
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+_ERRORS_OF_THE_PROCESS: Final = errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM
 
 
 class Survivor(msgspec.Struct):
@@ -61,7 +64,7 @@ class Survivor(msgspec.Struct):
     birth: Birth
     runs: list[list[Any]]  # The undamaged records of its log: see `surviving_log`.
     log_damage: list[str]
-    last_write: datetime  # The time of the last write to its log.
+    last_write: datetime  # The date of its log's files: that of the last write, or of a copy.
     records: list[list[Record]]  # The runs with the encoded records of all groups.
     store: ReadOnlyStore | None = None
     table: Table | None = None
@@ -139,11 +142,16 @@ def _open_table(survivor: Survivor) -> None:
     if survivor.table_damage:
         return
     try:
-        store = ReadOnlyStore(path)
+        store = open_without_writing(path)
         descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
         table = store.table(descriptor.prefix(DEFAULT_GROUP), COPIES, find_copy, SUMMARIES)
         applied = table.get(APPLIED)
     except StorageError as error:
+        if any(os.strerror(code) in str(error) for code in _ERRORS_OF_THE_PROCESS):
+            raise StorageError(
+                f"{error}. This is no sign of damage: run the command as a user who may read all files, with enough "
+                "memory, and a high limit of open files (ulimit -n)"
+            ) from error
         survivor.table_damage = str(error)
     else:
         survivor.store = store

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -16,6 +15,7 @@ from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_e
 from ostraka.client import Client
 from ostraka.client.buckets import PARTS, SCAN
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooFewReplicas
+from ostraka.files import WholeFile
 
 LIST: Final = "/ostraka.v1.Buckets/List"
 SEARCHES: Final = 10
@@ -37,24 +37,19 @@ def save(arguments: Sequence[str]) -> int:
         help="replicas that must answer; default: all - durable W + 1. With fewer, the file may lack some writes",
     )
     options = parser.parse_args(arguments)
-    part = options.file.with_name(options.file.name + ".part")
     try:
         with open_client(options) as client:
             bucket = find_bucket(client, options.bucket)
-            with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            with WholeFile(options.file) as new:
                 count = -2  # The first and the last line have no key.
                 for line in bucket_file.lines(bucket, _all_pairs(client, bucket, options.read)):
-                    file.write(line)
+                    new.file.write(line)
                     count += 1
-                file.flush()
-                os.fsync(file.fileno())
-            part.replace(options.file)
+                new.finish()
     except OSError as error:
-        part.unlink(missing_ok=True)
         print(f"ostraka bucket save: {error}; nothing was saved", file=sys.stderr)
         return NOT_DONE
     except OstrakaError as error:
-        part.unlink(missing_ok=True)
         return print_error(error)
     print(f"{count} keys of the bucket {options.bucket} are saved")
     return DONE

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import os
+import filecmp
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -17,7 +17,8 @@ from ostraka.backup.survivors import Recovered, Survivor, read_survivor
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve import configure
 from ostraka.cli.snapshot import BOOLEANS
-from ostraka.errors import OstrakaError
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
 from ostraka.server.process.restore import continue_cluster
 
@@ -62,7 +63,7 @@ def recover(arguments: Sequence[str]) -> int:
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
-        print(f"ostraka recover: {error}; nothing was written", file=sys.stderr)
+        print(f"ostraka recover: {error}; no cluster was created", file=sys.stderr)
         return NOT_DONE
     print(f"\n{config.data_dir}: created; revision {recovered.revision} is now {recovered.revision + bump}")
     others = [name for name in config.initial_cluster if name != config.name]
@@ -109,10 +110,16 @@ def _save_buckets(recovered: Recovered, directory: Path) -> None:
 
 
 def _write(path: Path, content: Iterator[bytes]) -> None:
-    with path.open("xb") as file:
-        file.writelines(content)
-        file.flush()
-        os.fsync(file.fileno())
+    """Write a backup. An existing file must have the same content, as after the command for another member."""
+    with WholeFile(path) as new:
+        new.file.writelines(content)
+        new.file.flush()
+        if path.exists() and not filecmp.cmp(path, new.temporary, shallow=False):
+            raise StorageError(
+                f"{path} exists, and has other content: give another directory for --save-keyspaces; no cluster was "
+                "created"
+            )
+        new.finish()
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -123,6 +130,7 @@ def _parser() -> argparse.ArgumentParser:
         "directories", type=Path, nargs="+", metavar="DIRECTORY", help="the --data-dir of a member that survives"
     )
     parser.add_argument("--data-dir", help="the new directory; default: only report")
+    parser.add_argument("--wal-dir", help="a separate new directory for the log")
     parser.add_argument("--name", help="name of the new member; default: that of the first DIRECTORY")
     parser.add_argument("--initial-cluster", help="name=URL,… of all new members; default: only this member")
     parser.add_argument("--initial-cluster-token", help="default: that of the old cluster")
@@ -163,6 +171,7 @@ def _config(options: argparse.Namespace, first: Survivor, recovered: Recovered) 
         urls = ",".join(parse_cluster("--initial-cluster", options.initial_cluster).get(name, ())) or None
     given = {
         "data-dir": options.data_dir,
+        "wal-dir": options.wal_dir,
         "name": name,
         "initial-cluster": options.initial_cluster,
         "initial-cluster-token": options.initial_cluster_token or first.birth.token,
@@ -177,7 +186,7 @@ def _report(recovered: Recovered) -> Iterator[str]:
     """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
     for each in recovered.survivors:
         time = f"{each.last_write:%Y-%m-%d %H:%M:%S} UTC"
-        yield f"{each.path}: {each.birth.name}, log up to entry {each.last}, last written or started at {time}"
+        yield f"{each.path}: {each.birth.name}, log up to entry {each.last}, in files dated {time}"
         yield from (f"  damaged: {damage}" for damage in each.log_damage)
         if each.table_damage:
             yield f"  damaged: {each.table_damage}"

@@ -101,6 +101,7 @@ def restore(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("file", type=Path)
     parser.add_argument("--data-dir", help="the new directory; default: NAME.ostraka")
+    parser.add_argument("--wal-dir", help="a separate new directory for the log")
     parser.add_argument("--name", default=default.name, help="name of this member; default: default")
     parser.add_argument("--initial-cluster", help="name=URL,… of all members; default: only this member")
     parser.add_argument("--initial-cluster-token", default=default.token, help="default: etcd-cluster")
@@ -126,7 +127,7 @@ def restore(arguments: Sequence[str]) -> int:
     options = parser.parse_args([BOOLEANS.get(each, each) for each in arguments])
     if options.consensus in ENGINES and ENGINES[options.consensus].signs:
         raise ConfigurationError(NOT_FOR_PBFT)
-    names = ("data-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
+    names = ("data-dir", "wal-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
     given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", "phase2-quorum")}
     config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
     file = open_backup(options.file, options.skip_hash_check)

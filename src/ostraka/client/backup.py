@@ -17,6 +17,7 @@ from ostraka.client.endpoints import Endpoint
 from ostraka.client.login import Tokens, explain
 from ostraka.client.outcomes import error_of
 from ostraka.errors import NotExecuted, Refused
+from ostraka.files import WholeFile
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
@@ -45,38 +46,27 @@ async def save_backup(calls: Calls, path: str | os.PathLike[str]) -> int:
 
 
 async def _save(calls: Calls, path: Path, endpoint: Endpoint, token: Metadata) -> int:
-    part = path.with_name(path.name + ".part")
     assert endpoint.channel is not None, "`next` returns connected endpoints"
-    try:
-        with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-            receiver = _Receiver(file, calls.loop.create_future())
-            call = endpoint.channel.stream(SNAPSHOT, receiver, token)
-            call.send(etcd.SnapshotRequest().SerializeToString())
-            call.half_close()
-            try:
-                outcome = await receiver.outcome
-            finally:
-                call.cancel()
-            if outcome.status != Status.OK:
-                raise error_of(endpoint.name, outcome, writes=False)
-            if not receiver.is_intact():
-                raise NotExecuted(f"{endpoint.name}: the backup was damaged in transit, and is not saved: try again")
-            if missing := outcome.trailers.get(LEFT_OUT):
-                log.warning(
-                    "%s lacks the sharded keyspaces %s: save each with ostraka snapshot save --keyspace NAME",
-                    path,
-                    missing,
-                )
-            if missing := outcome.trailers.get(LEFT_OUT_BUCKETS):
-                log.warning("%s lacks the buckets %s: save each with ostraka bucket save NAME FILE", path, missing)
-            await asyncio.to_thread(_sync, file)
-            size = file.tell()
-        part.replace(path)
-        await asyncio.to_thread(_sync_directory, path.parent)
-    except BaseException:
-        part.unlink(missing_ok=True)
-        raise
-    return size
+    with WholeFile(path) as new:
+        receiver = _Receiver(new.file, calls.loop.create_future())
+        call = endpoint.channel.stream(SNAPSHOT, receiver, token)
+        call.send(etcd.SnapshotRequest().SerializeToString())
+        call.half_close()
+        try:
+            outcome = await receiver.outcome
+        finally:
+            call.cancel()
+        if outcome.status != Status.OK:
+            raise error_of(endpoint.name, outcome, writes=False)
+        if not receiver.is_intact():
+            raise NotExecuted(f"{endpoint.name}: the backup was damaged in transit, and is not saved: try again")
+        if missing := outcome.trailers.get(LEFT_OUT):
+            log.warning(
+                "%s lacks the sharded keyspaces %s: save each with ostraka snapshot save --keyspace NAME", path, missing
+            )
+        if missing := outcome.trailers.get(LEFT_OUT_BUCKETS):
+            log.warning("%s lacks the buckets %s: save each with ostraka bucket save NAME FILE", path, missing)
+        return await asyncio.to_thread(new.finish)
 
 
 class _Receiver:
@@ -111,16 +101,3 @@ class _Receiver:
 
     def on_drained(self) -> None:
         """Do nothing: the request is short."""
-
-
-def _sync(file: BinaryIO) -> None:
-    file.flush()
-    os.fsync(file.fileno())
-
-
-def _sync_directory(path: Path) -> None:
-    directory = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)

@@ -26,6 +26,7 @@ from queue import SimpleQueue
 from typing import Final, Protocol
 
 from ostraka.errors import Corruption, DirectoryInUse
+from ostraka.files import fsync_directory, sync_directory
 
 Done = Callable[[OSError | None], None]
 """Called later in the event loop: with None when the data is durable, or with the error."""
@@ -305,7 +306,7 @@ class ThreadDisk:
         try:
             for operation in metadata:
                 operation()
-            _fsync_directory(self.directory)
+            fsync_directory(self.directory)
         except OSError as error:
             self._failure = error
             raise
@@ -458,13 +459,6 @@ def _fsync(descriptor: int) -> None:
         os.fsync(descriptor)
 
 
-def _fsync_directory(descriptor: int) -> None:
-    if sys.platform == "darwin":
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    else:
-        os.fsync(descriptor)  # fdatasync may skip new directory entries.
-
-
 def _fulfil(outcome: Future[None], job: Callable[[], None]) -> None:
     try:
         job()
@@ -488,15 +482,6 @@ def make_directories(path: Path) -> None:
     # An existing directory whose parent this process may not open was created by another user.
     with contextlib.suppress(*[PermissionError] if found else []):
         sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names of new files in a directory durable. Raises OSError."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        _fsync_directory(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _lock(path: Path) -> int:

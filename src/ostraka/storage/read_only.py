@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import tempfile
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,8 @@ from ostraka.storage.table import Copies, Table
 OPENING_ATTEMPTS: Final = 20
 """Maximum number of attempts to open a store. An attempt fails if the member replaces files meanwhile."""
 
+_ROCKSDICT_SETTINGS: Final = "rocksdict-config.json"
+
 
 class ReadOnlyStore(RocksReader):
     """The rows of a store as of its last flush before the opening. Later changes have no effect.
@@ -29,14 +32,14 @@ class ReadOnlyStore(RocksReader):
     All files stay open. So the disk space of files that the store's own process removes is free only after `close`.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Open the store. Raises StorageError."""
+    def __init__(self, path: Path, links: Path | None = None) -> None:
+        """Open the store. `links`: another directory through which its files are opened. Raises StorageError."""
         if not (path / "CURRENT").exists():
             raise StorageError(f"there is no table in {path}: give the data directory of a member that was started")
         for attempt in range(1, OPENING_ATTEMPTS + 1):
             options = rocksdict.Options(raw_mode=True)
             try:
-                families = Families(path, options, options, options, rocksdict.AccessType.read_only(False))
+                families = Families(links or path, options, options, options, rocksdict.AccessType.read_only(False))
                 break
             except Exception as error:
                 if attempt == OPENING_ATTEMPTS:
@@ -83,6 +86,23 @@ class ReadOnlyStore(RocksReader):
         """Convert an error of RocksDB. Unlike the store's own process, this one leaves no mark in the directory."""
         kind = Corruption if str(error).startswith("Corruption") else StorageError
         return kind(f"the table in {self._path} can't be read: {error}") if type(error) is Exception else error
+
+
+def open_without_writing(path: Path) -> ReadOnlyStore:
+    """Open the store of a stopped member, whose volume may be read-only. Raises StorageError, OSError.
+
+    rocksdict writes a file with its settings into each directory that it opens. So it gets a temporary directory with
+    links to the other files.
+    """
+    try:
+        temporary = tempfile.TemporaryDirectory()
+    except FileNotFoundError:  # A container may have no other writable directory.
+        temporary = tempfile.TemporaryDirectory(dir="/dev/shm")
+    with temporary as links:
+        for file in path.absolute().iterdir() if path.is_dir() else ():
+            if file.name != _ROCKSDICT_SETTINGS:
+                Path(links, file.name).symlink_to(file)
+        return ReadOnlyStore(path, Path(links))
 
 
 def keep_stopped(directory: Path) -> None:

@@ -56,7 +56,7 @@ class RegularBackups:
             host.fail(failure)
 
     def stop(self) -> None:
-        """Abort a running backup. The next one overwrites its incomplete file."""
+        """Abort a running backup. The next one deletes its incomplete file."""
         if self._process is not None:
             self._process.stop()
 

@@ -32,7 +32,7 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int, mark_compac
         nonlocal restored
         restored = fill(table, commit, file, bump, mark_compacted)
 
-    write_directory(config.data_dir, *_new_member(config, origin.digest()), write)
+    write_directory(config.data_dir, *_new_member(config, origin.digest()), write, wal_dir=config.wal_dir)
     return restored
 
 
@@ -45,8 +45,9 @@ def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int, mark
     origin = blake2b(f"{config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
     origin.update(recovered.origin())
     fill = partial(recovered.fill, bump=bump, mark_compacted=mark_compacted)
+    index = max(recovered.last, FIRST_INDEX)
     write_directory(
-        config.data_dir, *_new_member(config, origin.digest()), fill, max(recovered.last, FIRST_INDEX), recovered.stamp
+        config.data_dir, *_new_member(config, origin.digest()), fill, index, recovered.stamp, config.wal_dir
     )
 
 

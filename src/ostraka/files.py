@@ -1,0 +1,95 @@
+"""Files that appear whole or not at all, even if their writer is killed, or another process writes the same file."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import re
+import sys
+from pathlib import Path
+from typing import BinaryIO, Final, Self
+
+if sys.platform != "win32":
+    import fcntl
+
+
+class WholeFile:
+    """A context manager for a new file that only its owner may read. It has a temporary name until `finish`.
+
+    Each writer has its own temporary file, and locks it. So a file without a lock is left from a writer that was
+    killed, and the next writer deletes it.
+    """
+
+    def __init__(self, path: Path, series: str = "") -> None:
+        """`series`: a common name for files that are written one after the other. Raises OSError."""
+        if path.exists() and not path.is_file():
+            raise OSError(errno.EINVAL, "This is not a regular file", str(path))
+        self._path: Final = path
+        stem = series or path.name
+        pattern = re.compile(re.escape(stem) + r"\.[0-9a-f]{12}\.part")
+        with contextlib.suppress(PermissionError):  # This user may only write to the directory.
+            for other in path.parent.iterdir():
+                if pattern.fullmatch(other.name):
+                    _delete_if_abandoned(other)
+        while True:
+            self.temporary = path.with_name(f"{stem}.{os.urandom(6).hex()}.part")
+            self.file: BinaryIO = open(self.temporary, "xb", opener=_open_private)  # noqa: SIM115
+            if sys.platform != "win32":  # There, an open file can't be deleted.
+                with contextlib.suppress(OSError):  # Where locks don't work, no writer deletes the file either.
+                    fcntl.flock(self.file, fcntl.LOCK_EX)
+            if self.temporary.exists():  # Another writer may have deleted it before it was locked.
+                return
+            self.file.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        with contextlib.suppress(OSError):  # Data that is still in the buffer is not needed.
+            self.file.close()
+        self.temporary.unlink(missing_ok=True)
+
+    def finish(self) -> int:
+        """Make the file durable under its name, in place of an existing one. Returns its size. Raises OSError."""
+        self.file.flush()
+        os.fsync(self.file.fileno())
+        size = self.file.tell()
+        if sys.platform == "win32":  # There, an open file can't be renamed, and a directory can't be synced.
+            self.file.close()
+            self.temporary.replace(self._path)
+        else:
+            self.temporary.replace(self._path)
+            sync_directory(self._path.parent)
+        return size
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names of new files in a directory durable. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        fsync_directory(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def fsync_directory(descriptor: int) -> None:
+    """`sync_directory` for an open directory."""
+    if sys.platform == "darwin":
+        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+    else:
+        os.fsync(descriptor)  # fdatasync may skip new directory entries.
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _delete_if_abandoned(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        if sys.platform == "win32":
+            path.unlink()
+        else:
+            with path.open("r+b") as file:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                path.unlink()

@@ -19,13 +19,15 @@ DAY = timedelta(days=1)
 class Authority:
     """A CA. Its certificate is in `ca_file`, and each new certificate in `NAME.crt`, with its key in `NAME.key`."""
 
-    def __init__(self, directory: Path, name: str = "ca", issuer: Authority | None = None) -> None:
-        """`issuer`: the CA of this CA, if it is an intermediate one."""
+    def __init__(
+        self, directory: Path, name: str = "ca", issuer: Authority | None = None, renews: Authority | None = None
+    ) -> None:
+        """`issuer`: the CA of this CA, if it is an intermediate one. `renews`: a CA whose name and key it takes."""
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self.ca_file = directory / f"{name}.crt"
-        self.subject = _name(name)
-        self.key = ec.generate_private_key(ec.SECP256R1())
+        self.subject = renews.subject if renews else _name(name)
+        self.key = renews.key if renews else ec.generate_private_key(ec.SECP256R1())
         signer = issuer or self
         usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
         certificate = (
@@ -36,10 +38,20 @@ class Authority:
         )
         self.ca_file.write_bytes(certificate.public_bytes(Encoding.PEM))
 
-    def issue(self, name: str, hosts: Iterable[str] = (), lifetime: timedelta = DAY) -> tuple[Path, Path]:
-        """Write a certificate with this CommonName, for these names and addresses. Returns its file and the key's."""
+    def issue(
+        self,
+        name: str,
+        hosts: Iterable[str] = (),
+        lifetime: timedelta = DAY,
+        serial: int | None = None,
+        extensions: Iterable[x509.ExtensionType] | None = None,
+    ) -> tuple[Path, Path]:
+        """Write a certificate with this CommonName, for these names and addresses. Returns its file and the key's.
+
+        `extensions` replace the key identifiers.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _certificate(_name(name), key, self, lifetime)
+        builder = _certificate(_name(name), key, self, lifetime, serial, extensions)
         if names := [_general_name(host) for host in hosts]:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         cert_file, key_file = self.directory / f"{name}.crt", self.directory / f"{name}.key"
@@ -61,20 +73,30 @@ class Authority:
 
 
 def _certificate(
-    subject: x509.Name, key: ec.EllipticCurvePrivateKey, issuer: Authority, lifetime: timedelta
+    subject: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    issuer: Authority,
+    lifetime: timedelta,
+    serial: int | None = None,
+    extensions: Iterable[x509.ExtensionType] | None = None,
 ) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
-    return (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer.subject)
         .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
+        .serial_number(serial or x509.random_serial_number())
         .not_valid_before(now - 2 * DAY)
         .not_valid_after(now + lifetime)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()), critical=False)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
     )
+    identifiers = (
+        x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key()),
+        x509.SubjectKeyIdentifier.from_public_key(key.public_key()),
+    )
+    for extension in identifiers if extensions is None else extensions:
+        builder = builder.add_extension(extension, critical=False)
+    return builder
 
 
 def _name(text: str) -> x509.Name:

@@ -8,18 +8,23 @@ from pathlib import Path
 from ostraka.cli.cluster import Cluster
 from ostraka.client import Client
 from ostraka.server.process.disk_space import RESERVE_BYTES, RESERVE_FILE
+from tests.certificates import Authority
 from tests.conftest import size
-from tests.process.conftest import FAST
 from tests.process.recorder import until
+from tests.process.test_tls import context, flags
 
 # With `env`, it is no fork of a Python that has all functions (see tests/preloaded.py).
 SERVER = ("env", sys.executable, "-P", str(Path(__file__).with_name("bare_server.py")), "serve")
 
 
 def test_a_cluster_runs_without_functions_that_some_pythons_lack(tmp_path: Path) -> None:
-    with Cluster(tmp_path / "cluster", size(3), command=SERVER, flags=FAST) as cluster:
+    authority = Authority(tmp_path)
+    authority.issue("server", ["127.0.0.1"])
+    authority.issue("alice")
+    tls = context(authority)
+    with Cluster(tmp_path / "cluster", size(3), command=SERVER, flags=flags(authority), tls=tls) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=10) as client:
+        with Client(cluster.endpoints, timeout=10, verify=tls) as client:
             for number in range(30):
                 client.put(f"{number}", b"v" * 1000)
         reserve = cluster.nodes[0].data / RESERVE_FILE
@@ -28,5 +33,5 @@ def test_a_cluster_runs_without_functions_that_some_pythons_lack(tmp_path: Path)
             node.kill()
             cluster.launch(node)
         cluster.await_ready()
-        with Client(cluster.endpoints, timeout=10) as client:
+        with Client(cluster.endpoints, timeout=10, verify=tls) as client:
             assert client.range(prefix=b"").count == 30

@@ -19,6 +19,8 @@ import pytest
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.cli.cluster import SERVE, Address, Cluster, Node, environment, free_ports
+from ostraka.client import Client
+from ostraka.client.diagnosis import fetch
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
@@ -134,6 +136,33 @@ def test_the_example_in_the_documentation_works(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0 and done.stdout.endswith("hello\nworld\n"), done.stdout + done.stderr
+
+
+def test_one_port_serves_clients_with_and_without_tls(authority: Authority, tmp_path: Path) -> None:
+    """The member also has a port for HTTP, and a Unix socket for other members."""
+    with Cluster(tmp_path, size(1), command=COMMAND, flags=flags(authority), tls=context(authority)) as cluster:
+        [port] = free_ports(1)
+        for node in cluster.nodes[1:]:
+            cluster.launch(node)
+        node = cluster.nodes[0]
+        urls = ("--listen-client-urls", f"http://{node.endpoint},{node.client_url}")
+        peers = ("--listen-peer-urls", f"{node.peer_url},unix://{tmp_path}/s")
+        cluster.launch(node, (*urls, *peers, "--listen-client-http-urls", f"http://127.0.0.1:{port}"))
+        cluster.await_ready()
+        assert etcdctl(authority, node.client_url, "put", "k", "v") == "OK\n"
+        with Client([f"http://{node.endpoint}"]) as client:
+            assert client.get("k").value == b"v"
+        for endpoint in (node.endpoint, f"127.0.0.1:{port}"):
+            assert "etcdserver" in fetch(endpoint, "/version", 30)
+        assert (tmp_path / "s").is_socket()
+
+
+def test_a_url_for_one_address_does_not_open_all_addresses_without_tls(tmp_path: Path) -> None:
+    [port] = free_ports(1)
+    urls = f"http://127.0.0.1:{port},https://0.0.0.0:{port}"
+    command = [*SERVE, "--auto-tls", "--listen-client-urls", urls, "--advertise-client-urls", urls]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 1 and "has the port of a URL for all addresses, but another scheme" in done.stderr
 
 
 def use_buckets(authority: Authority, cluster: Cluster) -> None:

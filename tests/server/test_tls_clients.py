@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import codecs
 import logging
 import ssl
 from pathlib import Path
 
 import msgspec
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from ostraka.api import etcd
+from ostraka.client import AsyncClient
+from ostraka.errors import TlsError
+from ostraka.transport.http2 import Status
 from ostraka.transport.tls import Credentials, TlsConfig
 from tests.certificates import Authority
 
@@ -71,7 +76,10 @@ async def test_a_client_that_is_not_allowed_learns_why(authority, reason, caplog
         port.tls = alice(authority)
         client = await port.grpc()
         await client.answered(outcomes := client.send(STATUS, etcd.StatusRequest()))
-        assert outcomes[0].status and said in outcomes[0].message
+        assert outcomes[0].status == Status.UNAVAILABLE and said in outcomes[0].message
+        async with AsyncClient([f"https://127.0.0.1:{port.address[1]}"], verify=port.tls, timeout=1000) as own:
+            with pytest.raises(TlsError, match=said):
+                await own.put("k")
         status, _, body = await port.http("GET /health")
         assert status == 400 and said in body
     assert said in caplog.text
@@ -97,6 +105,48 @@ async def test_a_renewed_revocation_list_applies_to_the_next_connection(authorit
         assert (await port.http("GET /version"))[0] == 200
         crl.write_bytes(authority.revoke(authority.directory / "alice.crt").read_bytes())
         assert (await port.http("GET /health"))[0] == 400
+
+
+@in_loop
+async def test_a_refused_connection_ends_so_that_the_client_can_use_a_new_certificate(authority):
+    async with a_port(credentials=Credentials(config(authority, allowed_cns=("bob",)))) as port:
+        port.tls = alice(authority)
+        client = await port.grpc()
+        await client.answered(client.send(STATUS, etcd.StatusRequest()))
+        while not client.http2.closed:
+            client.http2.feed(await client.reader.read(1 << 16), 0)
+
+
+@in_loop
+async def test_each_revocation_list_applies_to_the_certificates_of_its_ca(authority, tmp_path):
+    one, two, three = (Authority(tmp_path / name, name, issuer=authority) for name in ("one", "two", "three"))
+    for each in (one, two, three):
+        cert, _ = each.issue("alice", serial=7)
+        cert.write_bytes(cert.read_bytes() + each.ca_file.read_bytes())
+    lists = [
+        two.revoke(encoding=Encoding.PEM),
+        one.revoke(one.directory / "alice.crt", encoding=Encoding.PEM),
+        authority.revoke(three.ca_file, encoding=Encoding.PEM),
+    ]
+    crl = tmp_path / "all.crl"
+    crl.write_bytes(b"".join(codecs.BOM_UTF8 + each.read_bytes() for each in lists))
+    async with a_port(credentials=Credentials(config(authority, crl_file=crl))) as port:
+        for each, status in ((one, 400), (two, 200), (three, 400)):
+            port.tls = ssl.create_default_context(cafile=authority.ca_file)
+            port.tls.load_cert_chain(each.directory / "alice.crt", each.directory / "alice.key")
+            assert (await port.http("GET /version"))[0] == status
+
+
+@in_loop
+async def test_a_broken_renewal_does_not_delay_a_revocation(tmp_path):
+    authority = Authority(tmp_path)
+    cert, _ = authority.issue("server", ["127.0.0.1"])
+    revoked, _ = authority.issue("alice")
+    async with a_port(credentials=Credentials(config(authority, crl_file=authority.revoke()))) as port:
+        port.tls = alice(authority)
+        cert.write_text("broken")
+        authority.revoke(revoked)
+        assert (await port.http("GET /version"))[0] == 400
 
 
 @in_loop

@@ -261,7 +261,7 @@ def test_a_file_refuses_writes_after_an_error(
     assert loop.wait(lambda done: other.sync(done, "data")) is None
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems write and sync in two calls")
+@pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="this Python writes and syncs in two calls")
 def test_overwritten_zeros_need_one_call_for_write_and_sync(
     disk: ThreadDisk, loop: Loop, monkeypatch: pytest.MonkeyPatch
 ) -> None:

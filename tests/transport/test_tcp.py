@@ -20,6 +20,7 @@ from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
 from ostraka.transport.network import Channel
 from ostraka.transport.tcp import MAX_UNIDENTIFIED, REFUSAL_DELAY, TcpNetwork, _Connection
+from ostraka.transport.tls import Credentials, TlsConfig
 from ostraka.transport.wire import MAX_FRAME, Hello, Roster, RosterMember
 
 TIMEOUT = 20.0  # Seconds. Only a test that hangs takes so long.
@@ -458,16 +459,16 @@ def test_a_new_member_gets_the_list_of_members() -> None:
     async def scene() -> None:
         async with pair() as (_one, first, two, _second):
             await first.until(lambda: first.up == {2})
-            address = two._sockets[0].getsockname()
+            url = "http://{}:{}".format(*two._sockets[0].getsockname())
             nobody = Hello("ostraka", 1, 1, 0, 0, 0, "raft", 0)
             with pytest.raises(OSError, match="not available now, because there is no leader"):
-                await ask_roster(*address, nobody)
+                await ask_roster(url, nobody, two.credentials)
             roster = Roster((RosterMember(2, "two", ("http://two:1",)), RosterMember(9, "", ("http://nine:1",))))
             two.tell_roster = lambda tell: tell(roster)
-            answer, told = await ask_roster(*address, nobody)
+            answer, told = await ask_roster(url, nobody, two.credentials)
             assert (answer.cluster, answer.member, told) == (7, 2, roster)
             with pytest.raises(OSError, match="--consensus"):
-                await ask_roster(*address, msgspec.structs.replace(nobody, consensus="pbft"))
+                await ask_roster(url, msgspec.structs.replace(nobody, consensus="pbft"), two.credentials)
             async with asyncio.timeout(TIMEOUT):
                 while set(two._links) != {(1, channel) for channel in Channel}:  # The other callers are not members.
                     await asyncio.sleep(0.01)
@@ -489,8 +490,9 @@ def test_a_new_member_reports_an_address_without_a_member() -> None:
 
         for behaviour, reason in ((answer_http, "not an Ostraka peer"), (hang_up, "does not answer")):
             server = await asyncio.start_server(behaviour, "127.0.0.1", 0)
+            url = "http://{}:{}".format(*server.sockets[0].getsockname())
             with pytest.raises(OSError, match=reason):
-                await ask_roster(*server.sockets[0].getsockname(), nobody)
+                await ask_roster(url, nobody, Credentials(TlsConfig()))
             server.close()
 
     run(scene)

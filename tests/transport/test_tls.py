@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import logging
+import shutil
 import ssl
+import subprocess
 import sys
 from datetime import timedelta
 from pathlib import Path
@@ -11,18 +14,22 @@ from typing import Any
 
 import msgspec
 import pytest
+from cryptography import x509
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
     Encoding,
     PrivateFormat,
     load_pem_private_key,
 )
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from tests.certificates import Authority
 
+from ostraka.client.tls import Tls, tls_fault
 from ostraka.errors import ConfigurationError
 from ostraka.transport import pem
 from ostraka.transport.self_signed import with_generated_certificate
 from ostraka.transport.tls import Credentials, TlsConfig, check, is_valid_for, openssl_name
+from ostraka.transport.tls_acceptor import explain
 
 HTTPS, HTTP = ["https://127.0.0.1:2379"], ["http://127.0.0.1:2379"]
 FILE = Path("x.pem")
@@ -88,6 +95,85 @@ def test_the_certificate_of_an_intermediate_ca_is_sent_too(authority: Authority,
     cert, key = middle.issue("server", ["localhost"])
     cert.write_bytes(middle.ca_file.read_bytes() + cert.read_bytes())
     assert handshake(Credentials(server((cert, key))).server_context(), trusting(authority))
+
+
+def test_all_certificates_of_a_cross_signed_ca_are_sent(authority: Authority, tmp_path: Path) -> None:
+    other_root = Authority(tmp_path, "other root")
+    middle = Authority(tmp_path, "middle", issuer=authority)
+    crossed = Authority(tmp_path, "crossed", issuer=other_root, renews=middle)
+    cert, key = middle.issue("server", ["localhost"])
+    own = cert.read_bytes()
+    unrelated = authority.issue("unrelated")[0].read_bytes()
+    cert.write_bytes(middle.ca_file.read_bytes() + unrelated + own + crossed.ca_file.read_bytes())
+    chain = pem.chain_of(pem.read_private_key("", key), pem.read_certificates("", cert))
+    expected = [own, middle.ca_file.read_bytes(), crossed.ca_file.read_bytes()]
+    assert [ssl.DER_cert_to_PEM_cert(each.data).encode() for each in chain] == expected
+
+
+def test_clients_find_the_renewed_intermediate_ca(authority: Authority, tmp_path: Path) -> None:
+    """The former one has the same name, but another key."""
+    former, renewed = (Authority(tmp_path / name, "middle", issuer=authority) for name in ("former", "renewed"))
+    cert, key = renewed.issue("server", ["localhost"])
+    cert.write_bytes(cert.read_bytes() + former.ca_file.read_bytes() + renewed.ca_file.read_bytes())
+    assert handshake(Credentials(server((cert, key))).server_context(), trusting(authority))
+
+
+@pytest.mark.parametrize("shared_memory", ["/dev/shm", "/none"])
+def test_keys_are_loaded_without_memfd_create(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch, shared_memory: str
+) -> None:
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    monkeypatch.setattr(pem, "_SHARED_MEMORY", shared_memory, raising=False)
+    credentials = Credentials(server(authority.issue("server", ["localhost"])))
+    assert handshake(credentials.server_context(), trusting(authority))
+
+
+def test_the_common_name_is_no_host_name(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+    calling = Credentials(TlsConfig(is_peer=True, trusted_ca_file=authority.ca_file)).client_context()
+    for context in (calling, Tls(authority.ca_file).context()):
+        for hosts in ([], ["127.0.0.1"]):
+            with pytest.raises(ssl.SSLCertVerificationError) as error:
+                handshake(Credentials(server(authority.issue("localhost", hosts))).server_context(), context)
+            assert "subject alternative names" in str(tls_fault(error.value))
+            assert "subject alternative names" in explain(error.value)
+    assert "localhost.crt has no subject alternative name" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("name", "extensions", "said", "hint"),
+    [
+        ("ca", [], "has the same subject as its CA", "another subject"),
+        ("a", [x509.ExtendedKeyUsage([ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE])], 'key usage "any"', "(not any)"),
+        ("a", [x509.KeyUsage(False, True, *[False] * 7)], "lacks the key usage digitalSignature", "digitalSignature"),
+    ],
+)
+def test_a_certificate_that_only_go_accepts_is_named_at_the_start(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, extensions: list[Any], said: str, hint: str
+) -> None:
+    authority = Authority(tmp_path)
+    client = trusting(authority)
+    Credentials(server(authority.issue(name, ["localhost"]), is_peer=True))
+    assert not caplog.messages
+    credentials = Credentials(server(authority.issue(name, ["localhost"], extensions=extensions)))
+    assert said in caplog.text
+    with pytest.raises(ssl.SSLCertVerificationError) as error:
+        handshake(credentials.server_context(), client)
+    assert hint in explain(error.value) and hint in str(tls_fault(error.value))
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+@pytest.mark.parametrize("serial", [0, -5])
+def test_a_ca_may_have_a_serial_number_below_1(tmp_path: Path, serial: int, caplog: pytest.LogCaptureFixture) -> None:
+    """`cryptography` warns of it before it will refuse it, and warnings are errors in tests."""
+    cert, key = tmp_path / "ca.crt", tmp_path / "ca.key"
+    new = (
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ca -addext subjectAltName=DNS:localhost"
+    )
+    command = ["openssl", *new.split(), "-set_serial", str(serial), "-keyout", key, "-out", cert]
+    subprocess.run(command, check=True, capture_output=True)
+    credentials = Credentials(server((cert, key), is_peer=True, trusted_ca_file=cert))
+    assert handshake(credentials.server_context(), credentials.client_context())
+    assert [each.id for each in pem.read_certificates("", cert)] == [("cn=ca", serial)] and not caplog.messages
 
 
 def test_unusable_files_are_errors_with_the_next_step(authority: Authority, tmp_path: Path) -> None:
@@ -187,6 +273,23 @@ def test_a_renewed_certificate_is_used_and_a_broken_one_is_not(
     assert handshake(credentials.server_context(), client)["serialNumber"] != second["serialNumber"]
 
 
+def test_a_renewed_key_is_used_when_it_becomes_readable(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def deny(path: Path) -> bytes:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    credentials, client = Credentials(server(authority.issue("renewed", ["localhost"]))), trusting(authority)
+    first = handshake(credentials.server_context(), client)
+    authority.issue("renewed", ["localhost"])
+    with monkeypatch.context() as patched:
+        patched.setattr(Path, "read_bytes", deny)
+        for _ in range(2):
+            assert handshake(credentials.server_context(), client) == first
+    assert len(caplog.messages) == 1
+    assert handshake(credentials.server_context(), client) != first
+
+
 def test_an_expired_certificate_is_logged(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     Credentials(server(authority.issue("old", lifetime=-timedelta(hours=1))))
     assert "old.crt expired on" in caplog.text
@@ -199,6 +302,13 @@ def test_revocation_lists_are_read(authority: Authority, encoding: Encoding) -> 
     assert len(revoked) == 1
     with pytest.raises(ConfigurationError, match="is not a certificate revocation list"):
         pem.read_revoked("--client-crl-file", cert)
+
+
+def test_a_revocation_list_that_is_cut_off_is_an_error(authority: Authority) -> None:
+    path = authority.revoke(encoding=Encoding.PEM)
+    path.write_bytes(path.read_bytes() + path.read_bytes()[:90])
+    with pytest.raises(ConfigurationError, match="a block has no end"):
+        pem.read_revoked("--client-crl-file", path)
 
 
 def test_host_names_match_as_in_the_rfc() -> None:

@@ -13,13 +13,16 @@ from typing import Any
 
 import pytest
 import uvloop
+from msgspec.structs import replace
 from tests.certificates import Authority
 from tests.transport.test_tcp import TIMEOUT, RecordingReceiver, hello, listening
 
+from ostraka.server.connections.sockets import bind
 from ostraka.transport.join_query import ask_roster
 from ostraka.transport.tcp import TcpNetwork
 from ostraka.transport.tls import Credentials, TlsConfig
 from ostraka.transport.tls_acceptor import TlsAcceptor
+from ostraka.transport.urls import endpoint
 from ostraka.transport.wire import Roster, RosterMember
 
 Scene = Callable[[], Coroutine[None, None, None]]
@@ -173,20 +176,76 @@ def test_a_member_with_the_certificate_of_another_host_is_refused(
     ],
     ids=["CommonName", "host name", "revoked"],
 )
+@pytest.mark.parametrize("strict", [1, 2], ids=["it is called", "it calls"])
 def test_a_member_that_is_not_allowed_is_refused(
     run: Callable[[Scene], None],
     authority: Authority,
     caplog: pytest.LogCaptureFixture,
     options: dict[str, Any],
     said: str,
+    strict: int,
 ) -> None:
     async def scene() -> None:
         files = authority.issue("member", ["localhost"])
         if "crl_file" in options:
             options["crl_file"] = authority.revoke(files[0])
-        async with members({1: config(authority, files), 2: config(authority, files, **options)}):
-            await until(caplog, f"connection refused: {said}" if "crl_file" not in options else said)
-            await until(caplog, "the member refuses the connection: ")
+        configs = {3 - strict: config(authority, files), strict: config(authority, files, **options)}
+        async with members(dict(sorted(configs.items()))) as (_, first, _, second):
+            await until(caplog, said, "the member refuses the connection: ")
+            assert not first.up and not second.up
+
+    run(scene)
+
+
+def test_a_member_without_tls_is_not_called_by_one_that_requires_certificates(
+    run: Callable[[Scene], None],
+    authority: Authority,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """While a cluster switches to TLS, such a member has a certificate, and calls the other one."""
+    monkeypatch.setattr("ostraka.transport.tcp.CONNECT_BACK_DELAY", 0.05)
+
+    async def scene() -> None:
+        tls = config(authority, authority.issue("member", ["localhost"]))
+        async with members({1: tls, 2: None}) as (_, first, two, _):
+            await until(caplog, "its peer URL has no TLS, and this member requires certificates")
+            assert not first.up
+            two.close()
+            loop = asyncio.get_running_loop()
+            switching = TcpNetwork(loop, hello(2), [], credentials=Credentials(tls))
+            switching.start(RecordingReceiver())
+            switching.connect(two.members)
+            await first.until(lambda: first.up == {2})
+            switching.close()
+
+    run(scene)
+
+
+@pytest.mark.parametrize("scheme", ["unix", "unixs"])
+def test_members_connect_by_unix_sockets(
+    run: Callable[[Scene], None], authority: Authority, scheme: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+
+    async def scene() -> None:
+        tls = config(authority, authority.issue("member", ["localhost"]))
+        urls, networks = {1: f"{scheme}://localhost:1", 2: f"{scheme}://./two.sock"}, []
+        for member, url in urls.items():
+            sock = bind(*endpoint(url))
+            networks.append(TcpNetwork(asyncio.get_running_loop(), hello(member), [sock], credentials=Credentials(tls)))
+            networks[-1].with_tls = {sock} if scheme == "unixs" else ()
+            networks[-1].start(receiver := RecordingReceiver())
+            networks[-1].connect(urls)
+        await receiver.until(lambda: receiver.up == {1})
+        networks[0].send(2, b"frame")
+        await receiver.until(lambda: receiver.frames)
+        with pytest.raises(ConnectionRefusedError, match="there is no leader"):
+            await ask_roster(urls[2], hello(0), Credentials(tls))
+        assert not networks[0].round_trip_times()
+        for network in networks:
+            network.close()
+        await asyncio.sleep(0.01)
 
     run(scene)
 
@@ -231,14 +290,16 @@ def test_a_new_member_gets_the_list_of_members_by_tls(run: Callable[[Scene], Non
             roster = Roster((RosterMember(1, "n1", ("https://localhost:1",)),))
             one.tell_roster = lambda tell: tell(roster)
             port = one._sockets[0].getsockname()[1]
-            context = Credentials(tls).client_context()
-            assert (await ask_roster("localhost", port, hello(0), context))[1] == roster
+            url, own = f"https://localhost:{port}", Credentials(tls)
+            assert (await ask_roster(url, hello(0), own))[1] == roster
             with pytest.raises(ConnectionRefusedError, match="this port requires TLS"):
-                await ask_roster("localhost", port, hello(0))
+                await ask_roster(f"http://localhost:{port}", hello(0), own)
             with pytest.raises(ConnectionRefusedError, match="certificate is refused"):
-                await ask_roster("127.0.0.1", port, hello(0), context)
+                await ask_roster(f"https://127.0.0.1:{port}", hello(0), own)
             with pytest.raises(OSError):
-                await ask_roster("localhost", port, hello(0), ssl.create_default_context(cafile=authority.ca_file))
+                await ask_roster(url, hello(0), Credentials(TlsConfig(is_peer=True, trusted_ca_file=authority.ca_file)))
+            with pytest.raises(ConnectionRefusedError, match='the CommonName "member" of the certificate is not'):
+                await ask_roster(url, hello(0), Credentials(replace(tls, allowed_cns=("other",))))
 
     run(scene)
 

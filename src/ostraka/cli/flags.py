@@ -47,6 +47,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "URLs to listen on for clients, comma-separated: http://address:port or unix://path, with TLS\n"
         "      https://address:port or unixs://path. 0.0.0.0 and [::] are all IPv4 and IPv6 addresses.",
     ),
+    Flag("listen-client-http-urls", T, "", "Additional URLs for clients. All URLs for clients serve gRPC and HTTP."),
     Flag("advertise-client-urls", T, "http://localhost:2379", "URLs by which clients reach this member."),
     Flag("listen-metrics-urls", T, "", "Additional URLs for /metrics, /health, /livez and /readyz only."),
     Flag(
@@ -259,7 +260,6 @@ UNSUPPORTED: dict[str, tuple[str, str]] = {
     "discovery-srv": ("", "bootstrap by discovery"),
     "discovery-endpoints": ("", "bootstrap by discovery"),
     "discovery-token": ("", "bootstrap by discovery"),
-    "listen-client-http-urls": ("", "separate addresses for HTTP"),
     "socket-reuse-port": ("false", "SO_REUSEPORT"),
     "enable-distributed-tracing": ("false", "distributed tracing"),
     "experimental-enable-distributed-tracing": ("false", "distributed tracing"),
@@ -346,6 +346,7 @@ def usage() -> str:
     """The text of `ostraka serve --help`."""
     lines = [
         "Usage: ostraka serve [flags]",
+        "       ostraka serve --version",
         "",
         "Run one member of a cluster. It accepts etcd's flags, and has a few of its own. Flags and their defaults:",
         "",

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from ostraka import __version__
 from ostraka.cli.auth_token import read_auth_token
 from ostraka.cli.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, UNSUPPORTED_GATES, usage
 from ostraka.cli.settings import TRUE, Setting, duration, normal, number, read_settings
@@ -29,6 +30,7 @@ from ostraka.server.process.config import (
     parse_cluster,
     parse_urls,
 )
+from ostraka.server.process.version import BUILD_NAME, SERVER_VERSION
 from ostraka.transport.tls import TlsConfig, uses_tls
 
 if TYPE_CHECKING:
@@ -50,9 +52,9 @@ def run(arguments: Sequence[str]) -> int:
     """
     warnings: list[str] = []
     try:
-        settings, wants_help = read_settings(arguments, os.environ, warnings)
-        if wants_help:
-            print(usage())
+        settings, question = read_settings(arguments, os.environ, warnings)
+        if question:
+            print(usage() if question == "help" else _versions())
             return 0
         config = build(settings, warnings)
         logs.start(config.log_level, config.log_format, config.log_outputs)
@@ -63,6 +65,11 @@ def run(arguments: Sequence[str]) -> int:
     from ostraka.server.process import server
 
     return server.serve(config, warnings, _make_dashboard)
+
+
+def _versions() -> str:
+    """The text of `--version`. Scripts for etcd read the version of the API from the first line."""
+    return f"etcd Version: {SERVER_VERSION}\nOstraka Version: {__version__}, {BUILD_NAME} build"
 
 
 def _make_dashboard(member: Member, config: ServerConfig, router: Router) -> ASGIApp:
@@ -94,7 +101,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         name=name,
         data_dir=Path(text.get("data-dir") or f"{name}.ostraka"),
         wal_dir=_path(settings, "wal-dir"),
-        listen_client_urls=_urls(settings, "listen-client-urls", default.listen_client_urls),
+        listen_client_urls=_client_urls(settings, default.listen_client_urls),
         advertise_client_urls=_urls(settings, "advertise-client-urls", default.advertise_client_urls),
         listen_metrics_urls=_urls(settings, "listen-metrics-urls", ()) if text.get("listen-metrics-urls") else (),
         listen_keyspace_urls=_keyspace_urls(settings),
@@ -210,6 +217,12 @@ def _initial_cluster(
     return default if setting is None else parse_cluster(setting.source, setting.text)
 
 
+def _client_urls(settings: Mapping[str, Setting], default: tuple[str, ...]) -> tuple[str, ...]:
+    """The URLs for clients. etcd needs separate ones for HTTP to serve gRPC well; here, each URL serves both."""
+    for_http = _urls(settings, "listen-client-http-urls", ()) if _list(settings, "listen-client-http-urls") else ()
+    return tuple(dict.fromkeys((*_urls(settings, "listen-client-urls", default), *for_http)))
+
+
 def _keyspace_urls(settings: Mapping[str, Setting]) -> Mapping[str, tuple[str, ...]]:
     """The URLs of the keyspaces that have a port of their own, by the keyspace's name."""
     setting = settings.get("listen-keyspace-urls")
@@ -276,7 +289,7 @@ def _tls(settings: Mapping[str, Setting], prefix: str) -> TlsConfig:
 
 def _urls(settings: Mapping[str, Setting], name: str, default: tuple[str, ...]) -> tuple[str, ...]:
     setting = settings.get(name)
-    return default if setting is None else parse_urls(setting.source, setting.text, unix="client" in name)
+    return default if setting is None else parse_urls(setting.source, setting.text)
 
 
 def _list(settings: Mapping[str, Setting], name: str) -> tuple[str, ...]:

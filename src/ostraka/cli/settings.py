@@ -31,12 +31,12 @@ class Setting(NamedTuple):
 
 def read_settings(
     arguments: Sequence[str], environment: Mapping[str, str], warnings: list[str]
-) -> tuple[dict[str, Setting], bool]:
-    """All settings by the name of their flag, and True if --help is given. Raises ConfigurationError."""
-    from_flags, wants_help = parse_flags(arguments)
+) -> tuple[dict[str, Setting], str]:
+    """All settings by the name of their flag, and the question (see `parse_flags`). Raises ConfigurationError."""
+    from_flags, question = parse_flags(arguments)
     settings = {**_from_environment(environment, warnings), **from_flags}
     in_file: dict[str, Setting] = {}
-    if (file := settings.get("config-file")) is not None and file.text and not wants_help:
+    if (file := settings.get("config-file")) is not None and file.text and not question:
         from ostraka.cli.config_file import read_file
 
         in_file = read_file(file.text)
@@ -46,20 +46,22 @@ def read_settings(
         (text, variable), (other, key) = settings[name], in_file[name]
         if normal(name, text) != normal(name, other):
             warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
-    return {**in_file, **settings}, wants_help
+    return {**in_file, **settings}, question
 
 
-def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], bool]:
+def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], str]:
     """The flags of a command line, in Go's syntax: `-name x` or `--name=x`, and for booleans only `--name=true`.
 
-    Returns the flags by name, and True if --help is given.
+    Returns the flags by name, and the question that replaces the start: "help", "version", or "" for none.
     """
     settings: dict[str, Setting] = {}
     rest = list(reversed(arguments))
     while rest:
         argument = rest.pop()
         if argument in ("-h", "--h", "-help", "--help"):
-            return settings, True
+            return settings, "help"
+        if argument in ("-version", "--version"):
+            return settings, "version"
         if not argument.startswith("-") or argument == "-" or argument == "--":
             hint = " (a boolean takes its value after '=')" if argument in TRUE + FALSE else ""
             raise ConfigurationError(f"{argument!r} is not a valid flag{hint}; see ostraka serve --help")
@@ -74,7 +76,7 @@ def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], bool]:
                 raise ConfigurationError(f"flag needs an argument: {flag}")
             value = rest.pop()
         settings[name] = Setting(value, flag)
-    return settings, False
+    return settings, ""
 
 
 def suggestion(name: str, prefix: str = "--") -> str:

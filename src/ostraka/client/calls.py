@@ -28,6 +28,7 @@ from ostraka.errors import (
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
+    TlsError,
     Unauthenticated,
     Unavailable,
 )
@@ -192,6 +193,7 @@ class Calls:
         failed: Endpoint | None = None
         refusal: OstrakaError | None = None  # The last error of a member, which has a reason. A timeout has none.
         pause = FIRST_RETRY_PAUSE
+        tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
         tokens = Tokens(self, path)
         while True:
             try:
@@ -232,7 +234,8 @@ class Calls:
             failed = endpoint
             if outcome.answered and is_retryable(error):  # Not if the token was refused: the next attempt has another.
                 refusal = error
-            if loop.time() + pause >= deadline:
+            tls_refusals += isinstance(error, TlsError)
+            if loop.time() + pause >= deadline or tls_refusals >= len(self.endpoints.each):
                 raise unknown or error
             if outcome.answered or len(self.endpoints.each) == 1:
                 await asyncio.sleep(pause * random.uniform(0.5, 1.0))

@@ -53,18 +53,22 @@ _UNKNOWN_CA: Final = (
 _INVALID_CERTIFICATES: Final = {
     9: "the server's certificate is not valid yet: compare the clocks of server and client",
     10: "the server's certificate has expired: renew it, or correct this machine's clock",
-    18: _UNKNOWN_CA,
+    18: f"{_UNKNOWN_CA}; if it has the same subject as its CA, issue one with another subject",
     19: _UNKNOWN_CA,
     20: _UNKNOWN_CA,
     21: _UNKNOWN_CA,
+    26: "the server's certificate or its CA lacks a usage: issue one with digitalSignature and serverAuth (not any)",
 }
 """Causes by OpenSSL's code for an invalid certificate."""
+_WRONG_HOST: Final = (62, 64)  # The codes for a wrong name and a wrong address.
 _ALERTS: Final = {
     "CERTIFICATE_REQUIRED": "the server requires a client certificate: give one with its key (cert and cert_key, or "
     "--cert and --key)",
     "UNKNOWN_CA": "the server does not trust the CA of the client's certificate: give another one, or add its CA to "
     "the server's --trusted-ca-file",
     "CERTIFICATE_EXPIRED": "the client's certificate has expired: renew it",
+    "UNSUPPORTED_CERTIFICATE": "the client's certificate or its CA lacks a usage: issue one with digitalSignature and "
+    "clientAuth (not any)",
     "BAD_CERTIFICATE": "the server refuses the client certificate, or requires one (cert and cert_key, or --cert and "
     "--key); its log has the reason",
     "PROTOCOL_VERSION": "the server does not support this client's versions of TLS: see its flags --tls-min-version "
@@ -80,9 +84,10 @@ def tls_fault(error: BaseException | None, in_handshake: bool = False) -> TlsFau
         case TlsFault():
             return error
         case ssl.SSLCertVerificationError():
-            step = "use a name or address of the certificate in the endpoint, or give it as server_name"
-            wrong_name = f"{error.verify_message.rstrip('.')}: {step}"
-            return TlsFault(_INVALID_CERTIFICATES.get(error.verify_code, wrong_name))
+            cause = f"the server's certificate is refused: {error.verify_message.rstrip('.')}"
+            if error.verify_code in _WRONG_HOST:
+                cause += ": use a name from its subject alternative names in the endpoint, or give it as server_name"
+            return TlsFault(_INVALID_CERTIFICATES.get(error.verify_code, cause))
         case ssl.SSLError():
             reason = error.reason or str(error)
             known = next((text for alert, text in _ALERTS.items() if reason.endswith(alert)), None)

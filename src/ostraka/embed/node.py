@@ -32,11 +32,11 @@ from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.connections.sockets import UNIX
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
 from ostraka.server.process.member_lifecycle import membership_view
 from ostraka.server.process.server import Server, hello_of
+from ostraka.transport.urls import UNIX
 
 T = TypeVar("T")
 
@@ -397,7 +397,7 @@ def _url(address: str, scheme: str) -> str:
 
 def _checked_url(argument: str, address: str, scheme: str) -> str:
     """The URL of an argument `host:port`. Raises ConfigurationError."""
-    [url] = parse_urls(argument, _url(address, scheme), unix=True)
+    [url] = parse_urls(argument, _url(address, scheme))
     return url
 
 

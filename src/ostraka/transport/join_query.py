@@ -9,6 +9,8 @@ from typing import Final
 import msgspec
 
 from ostraka.transport import wire
+from ostraka.transport.dialing import dial
+from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import explain
 from ostraka.transport.wire import Hello, Roster
 
@@ -16,17 +18,20 @@ ANSWER_TIMEOUT: Final = 6.0  # Seconds until the answer. The asked member may ha
 _MAX_ANSWER_BYTES: Final = 1 << 20
 
 
-async def ask_roster(host: str, port: int, hello: Hello, context: ssl.SSLContext | None = None) -> tuple[Hello, Roster]:
-    """Ask a member for the list of members, with TLS if a context is given. Returns its hello and the list.
+async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[Hello, Roster]:
+    """Ask the member at this URL for the list of members. Returns its hello and the list.
 
     Raises OSError with the reason.
     """
+    reader = asyncio.StreamReader()
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            reader, writer = await asyncio.open_connection(host, port, ssl=context)
+            transport, _ = await dial(url, credentials, lambda: asyncio.StreamReaderProtocol(reader))
             try:
+                if reason := credentials.find_objection(transport):
+                    raise ConnectionRefusedError(reason)
                 frame = wire.encode(msgspec.structs.replace(hello, channel=wire.NEWCOMER))
-                writer.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
+                transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
                 answer = wire.decode_hello(await _read_frame(reader))
                 if reason := answer.refusal or wire.find_mismatch(
                     answer, msgspec.structs.replace(hello, cluster=answer.cluster)
@@ -34,7 +39,7 @@ async def ask_roster(host: str, port: int, hello: Hello, context: ssl.SSLContext
                     raise ConnectionRefusedError(reason)
                 return answer, wire.decode_roster(await _read_frame(reader))
             finally:
-                writer.close()
+                transport.close()
     except ssl.SSLError as error:
         raise ConnectionRefusedError(f"the TLS handshake failed: {explain(error)}") from error
     except (msgspec.DecodeError, UnicodeError):

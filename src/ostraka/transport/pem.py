@@ -6,15 +6,15 @@ be in the same file as their key. OpenSSL and Go refuse some of these files, or 
 
 from __future__ import annotations
 
+import base64
 import os
 import re
 import ssl
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
@@ -24,23 +24,73 @@ from ostraka.errors import ConfigurationError
 
 _KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 _UTF16_MARKS: Final = (b"\xff\xfe", b"\xfe\xff")
+_SEQUENCE: Final = rb"\x30(?:[\x00-\x7f]|\x81.|\x82..|\x83...)"  # The tag and the length, in DER format.
+_BEFORE_SERIAL_NUMBER: Final = re.compile(2 * _SEQUENCE + rb"(?:\xa0\x03\x02\x01.)?\x02([\x01-\x7f])", re.DOTALL)
+"""The beginning of a certificate. Its last byte is the length of the serial number. (RFC 5280 §4.1)"""
+_SHARED_MEMORY: Final = "/dev/shm"
+
+CertificateId = tuple[str, int]
+"""The name of the issuer and the serial number, which identify a certificate only together. (RFC 5280 §4.1.2.2)"""
 
 
-def read_pem(flag: str, path: Path) -> bytes:
-    """The lines of a file, without byte order mark and indentation. Raises ConfigurationError."""
+class Certificate(NamedTuple):
+    """A certificate: its DER format, and its content."""
+
+    data: bytes
+    serial_number: int
+    fields: x509.Certificate  # All but the serial number: see `parse_certificate`.
+
+    @property
+    def id(self) -> CertificateId:
+        return _name_key(self.fields.issuer), self.serial_number
+
+
+def parse_certificate(data: bytes) -> Certificate:
+    """Parse a certificate in DER format. Raises ValueError.
+
+    kubeadm has made CAs with the serial number 0, which Go and OpenSSL accept. `cryptography` announces that it will
+    refuse numbers below 1. So it gets a copy with a positive number.
+    """
+    found = _BEFORE_SERIAL_NUMBER.match(data)
+    if found is None:
+        raise ValueError("the content is not a certificate")
+    start = found.end()
+    serial_number = int.from_bytes(data[start : start + found[1][0]], signed=True)
+    accepted = data if serial_number > 0 else data[:start] + b"\x01" + data[start + 1 :]
+    return Certificate(data, serial_number, x509.load_der_x509_certificate(accepted))
+
+
+def _name_key(name: x509.Name) -> str:
+    """A text that is equal for equal names. Case and repeated spaces don't count. (RFC 5280 §7.1)"""
+    return " ".join(name.rfc4514_string().casefold().split())
+
+
+def _read(flag: str, path: Path) -> bytes:
     try:
-        data = path.read_bytes()
+        return path.read_bytes()
     except OSError as error:
         raise ConfigurationError(f"{flag}: {path} can't be read: {error.strerror}") from error
+
+
+def _plain_lines(data: bytes) -> bytes:
+    """The lines of a file, without byte order marks and indentation. Joined files have a mark in each part."""
     if data.startswith(_UTF16_MARKS):
         data = data.decode("utf-16", "replace").encode()
-    return b"\n".join(map(bytes.strip, data.removeprefix(b"\xef\xbb\xbf").splitlines())) + b"\n"
+    return b"\n".join(map(bytes.strip, data.replace(b"\xef\xbb\xbf", b"").splitlines())) + b"\n"
 
 
-def read_certificates(flag: str, path: Path) -> list[x509.Certificate]:
+def _blocks(data: bytes, label: bytes) -> list[bytes]:
+    """The contents of all PEM blocks whose label matches this pattern. Raises ValueError for a damaged block."""
+    found = re.findall(rb"-----BEGIN (?:%b)-----([^-]*)(-----END)?" % label, _plain_lines(data))
+    if not all(end for _, end in found):
+        raise ValueError("a block has no end")
+    return [base64.b64decode(content) for content, _ in found]
+
+
+def read_certificates(flag: str, path: Path) -> list[Certificate]:
     """All certificates in a PEM file. Raises ConfigurationError."""
     try:
-        return x509.load_pem_x509_certificates(read_pem(flag, path))
+        return parse_certificates(_read(flag, path))
     except ValueError as error:
         raise ConfigurationError(
             f"{flag}: {path} has no valid certificate in PEM format ({error}): it must contain a block that begins "
@@ -48,9 +98,16 @@ def read_certificates(flag: str, path: Path) -> list[x509.Certificate]:
         ) from error
 
 
+def parse_certificates(text: bytes) -> list[Certificate]:
+    """All certificates in PEM format; there is at least one. Raises ValueError."""
+    if not (blocks := _blocks(text, b"CERTIFICATE|X509 CERTIFICATE")):
+        raise ValueError("there is none")
+    return list(map(parse_certificate, blocks))
+
+
 def read_private_key(flag: str, path: Path) -> CertificateIssuerPrivateKeyTypes:
     """The private key in a PEM file. Raises ConfigurationError."""
-    found = _KEY.search(read_pem(flag, path))
+    found = _KEY.search(_plain_lines(_read(flag, path)))
     if found is None:
         raise ConfigurationError(
             f"{flag}: {path} has no private key in PEM format: it must contain a block that begins with "
@@ -69,22 +126,25 @@ def read_private_key(flag: str, path: Path) -> CertificateIssuerPrivateKeyTypes:
     return key  # type: ignore[return-value]
 
 
-def chain_of(key: CertificateIssuerPrivateKeyTypes, certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """The key's certificate and then its issuers, as TLS sends them. Empty if no certificate belongs to the key."""
+def chain_of(key: CertificateIssuerPrivateKeyTypes, certificates: Sequence[Certificate]) -> list[Certificate]:
+    """The key's certificate and then its issuers, as TLS sends them. Empty if no certificate belongs to the key.
+
+    A CA that was renewed or cross-signed has several certificates. All are sent, since only the other side knows which
+    one it can use.
+    """
     public = key.public_key()
-    chain = [each for each in certificates if each.public_key() == public][:1]
-    while chain:
-        issuer = next((each for each in certificates if each.subject == chain[-1].issuer and each not in chain), None)
-        if issuer is None:
-            break
-        chain.append(issuer)
+    chain = [each for each in certificates if each.fields.public_key() == public][:1]
+    for issued in chain:  # The list grows meanwhile.
+        for each in certificates:
+            if _name_key(each.fields.subject) == _name_key(issued.fields.issuer) and each not in chain:
+                chain.append(each)
     return chain
 
 
-def load_key_pair(context: ssl.SSLContext, cert_flag: str, cert: Path, key_flag: str, key: Path) -> x509.Certificate:
+def load_key_pair(context: ssl.SSLContext, cert_flag: str, cert: Path, key_flag: str, key: Path) -> list[Certificate]:
     """Load a certificate and its private key into `context`.
 
-    Returns the certificate. Raises ConfigurationError.
+    Returns the certificate and its issuers. Raises ConfigurationError.
     """
     private_key = read_private_key(key_flag, key)
     chain = chain_of(private_key, read_certificates(cert_flag, cert))
@@ -93,53 +153,48 @@ def load_key_pair(context: ssl.SSLContext, cert_flag: str, cert: Path, key_flag:
             f"{cert_flag}: no certificate in {cert} belongs to the private key in {key}: give the certificate "
             "that was issued for this key"
         )
-    with key_pair_file(private_key, chain) as path:
-        try:
+    data = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    data += "".join(ssl.DER_cert_to_PEM_cert(each.data) for each in chain).encode()
+    try:
+        with _private_file() as path:
+            path.write_bytes(data)
             context.load_cert_chain(path)
-        except ssl.SSLError as error:
-            raise ConfigurationError(
-                f"{cert_flag}: OpenSSL refuses the certificate in {cert}: {error.reason}"
-            ) from error
-    return chain[0]
+    except ssl.SSLError as error:
+        raise ConfigurationError(f"{cert_flag}: OpenSSL refuses the certificate in {cert}: {error.reason}") from error
+    except OSError as error:
+        raise ConfigurationError(
+            f"{key_flag}: the key can't be passed to OpenSSL in a temporary file: {error.strerror}; set TMPDIR to a "
+            "directory that this user may write to"
+        ) from error
+    return chain
 
 
 @contextmanager
-def key_pair_file(key: CertificateIssuerPrivateKeyTypes, chain: Sequence[x509.Certificate]) -> Iterator[str]:
-    """The path of a temporary file with key and certificates, because `ssl` reads them only from files.
+def _private_file() -> Iterator[Path]:
+    """The path of a temporary file that only this user can read, because `ssl` reads keys only from files.
 
-    On Linux it is in memory, so that the key is never written to another disk.
+    On Linux it is in memory, so that the key is never written to another disk. Raises OSError.
     """
-    data = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    data += b"".join(each.public_bytes(Encoding.PEM) for each in chain)
-    if sys.platform == "linux":
-        with open(os.memfd_create("tls"), "wb", buffering=0) as file:
-            file.write(data)
-            yield f"/proc/self/fd/{file.fileno()}"
-    else:
-        with tempfile.NamedTemporaryFile(buffering=0) as file:
-            file.write(data)
-            yield file.name
+    with ExitStack() as stack:
+        if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):  # conda's Python lacks the function.
+            file = stack.enter_context(open(os.memfd_create("tls"), "rb"))
+            yield Path(f"/proc/self/fd/{file.fileno()}")
+        else:
+            parent = _SHARED_MEMORY if os.access(_SHARED_MEMORY, os.W_OK) else None
+            yield Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent)), "key.pem")
 
 
-def text_of(certificates: Sequence[x509.Certificate]) -> str:
-    """The certificates in PEM format."""
-    return "".join(each.public_bytes(Encoding.PEM).decode() for each in certificates)
-
-
-def serial_number(data: bytes) -> int:
-    """The serial number of a certificate in DER format."""
-    return x509.load_der_x509_certificate(data).serial_number
-
-
-def read_revoked(flag: str, path: Path) -> frozenset[int]:
-    """The serial numbers in a certificate revocation list, which may be in DER or PEM format."""
-    data = read_pem(flag, path)
+def read_revoked(flag: str, path: Path) -> frozenset[CertificateId]:
+    """The certificates in a file of revocation lists: one in DER format, or any number in PEM format."""
+    data = _read(flag, path)
+    revoked = set()
     try:
-        is_pem = b"-----BEGIN" in data
-        revoked = x509.load_pem_x509_crl(data) if is_pem else x509.load_der_x509_crl(path.read_bytes())
-    except ValueError as error:
+        for crl in map(x509.load_der_x509_crl, _blocks(data, b"X509 CRL") or [data]):
+            issuer = _name_key(crl.issuer)
+            revoked |= {(issuer, entry.serial_number) for entry in crl}
+    except (ValueError, x509.InvalidVersion) as error:
         raise ConfigurationError(
             f"{flag}: {path} is not a certificate revocation list in DER or PEM format ({error}): make one with "
             "`openssl ca -gencrl`"
         ) from error
-    return frozenset(each.serial_number for each in revoked)
+    return frozenset(revoked)

@@ -47,7 +47,7 @@ def _is_usable(flag: str, cert_file: Path, key_file: Path) -> bool:
         chain = pem.chain_of(pem.read_private_key(flag, key_file), pem.read_certificates(flag, cert_file))
     except ConfigurationError:  # A crash has left an incomplete file.
         return False
-    return bool(chain) and chain[0].not_valid_after_utc > datetime.now(UTC)
+    return bool(chain) and chain[0].fields.not_valid_after_utc > datetime.now(UTC)
 
 
 def _write(cert_file: Path, key_file: Path, hosts: list[str], years: int) -> None:

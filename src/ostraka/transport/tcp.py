@@ -19,17 +19,18 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from struct import Struct
 from typing import Final, cast
-from urllib.parse import urlsplit
 
 import google_crc32c
 import msgspec
 
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
+from ostraka.transport.dialing import dial
 from ostraka.transport.network import Channel, Receiver
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
-from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT, TLS_HANDSHAKE, TlsAcceptor, address_text, explain
+from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
+from ostraka.transport.urls import server_name
 from ostraka.transport.wire import Hello, Roster
 
 MAX_QUEUED_BYTES = 64 << 20  # Unsent bytes of one connection. Above this limit, frames are dropped.
@@ -72,6 +73,7 @@ class TcpNetwork:
         """
         self.credentials: Final = credentials or Credentials(TlsConfig(is_peer=True))
         self.with_tls: Collection[socket.socket] = ()  # The sockets that use TLS.
+        self.also_plain: Collection[socket.socket] = ()  # Those of them that also accept callers without TLS.
         self.loop: Final = loop
         self.hello = hello
         self.admit = admit
@@ -151,12 +153,13 @@ class TcpNetwork:
         make = partial(_Connection, self, self.hello.channel)
         for sock in self._sockets:
             if sock in self.with_tls:
-                plain = partial(make, needs_tls=True)
+                plain = partial(make, needs_tls=sock not in self.also_plain)
                 self._servers.append(
                     TlsAcceptor(self.loop, sock, self.credentials, make, plain, self._log_caller, MAX_UNIDENTIFIED)
                 )
             else:
-                server = await self.loop.create_server(make, sock=sock, start_serving=False)
+                create = self.loop.create_unix_server if sock.family == socket.AF_UNIX else self.loop.create_server
+                server = await create(make, sock=sock, start_serving=False)
                 self._servers.append(server)  # `close` may be called before the next line has finished.
                 await server.start_serving()
 
@@ -188,19 +191,22 @@ class TcpNetwork:
 
     async def _open_connection(self, member: NodeId, channel: Channel) -> _Connection:
         url = self.members[member]
-        address = urlsplit(url)
-        host, port = address.hostname, address.port
-        assert host is not None and port is not None, "the configuration has only valid URLs"
-        make = partial(_Connection, self, channel, expected=member)
+        if not uses_tls(url) and self._requires_certificates:
+            raise ConnectionRefusedError(
+                "its peer URL has no TLS, and this member requires certificates: it has to call this one, by TLS"
+            )
         async with asyncio.timeout(PEER_TIMEOUT):
-            if uses_tls(url):
-                context = self.credentials.client_context()
-                _, connection = await self.loop.create_connection(
-                    make, host, port, ssl=context, ssl_shutdown_timeout=SHUTDOWN_TIMEOUT
-                )
-            else:
-                _, connection = await self.loop.create_connection(make, host, port)
+            _, connection = await dial(url, self.credentials, partial(_Connection, self, channel, expected=member))
         return connection
+
+    @property
+    def _requires_certificates(self) -> bool:
+        """True if no member can call this one without a certificate.
+
+        A connection carries frames in both directions. So the members that this one calls need a certificate, too.
+        """
+        only_tls = all(sock in self.with_tls and sock not in self.also_plain for sock in self._sockets)
+        return only_tls and self.credentials.config.requires_client_certs
 
     def _log_caller(self, address: str, problem: str) -> None:
         self.log_problem(f"a caller from {address}", problem)
@@ -257,6 +263,8 @@ def _set_options(sock: socket.socket) -> None:
 
     A connection for snapshots can be silent for days. So the kernel regularly checks that the peer still exists.
     """
+    if sock.family == socket.AF_UNIX:
+        return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     milliseconds = int(1000 * PEER_TIMEOUT)
@@ -295,7 +303,7 @@ class _Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         caller = transport.get_extra_info("peername")  # None if the caller has already disconnected.
-        address = address_text(caller) if caller else "nowhere"
+        address = "nowhere" if caller is None else address_text(caller)
         self.name = self.network.members.get(self.peer) or f"a caller from {address}"
         if self.network.receiver is None:  # The network was closed in the meantime.
             self.close()
@@ -317,16 +325,12 @@ class _Connection(asyncio.Protocol):
                 first.close()
             unidentified[self] = None
         self._handshake_timer = self.network.loop.call_later(PEER_TIMEOUT, self.close)
-        if self.is_caller:
-            self._send_hello("")
-        elif self._needs_tls:
+        if self._needs_tls:
             self._refuse("this port requires TLS: begin this member's URL with https:// in all members")
-        elif self._has_tls and (reason := self.network.credentials.find_objection(transport)):
+        elif reason := self.network.credentials.find_objection(transport):
             self._refuse(reason)
-
-    @property
-    def _has_tls(self) -> bool:
-        return self._transport is not None and self._transport.get_extra_info("ssl_object") is not None
+        elif self.is_caller:
+            self._send_hello("")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if isinstance(exc, ssl.SSLError) and not self.established:  # With TLS 1.3, a refusal comes after the handshake.
@@ -471,7 +475,7 @@ class _Connection(asyncio.Protocol):
         """The reason why the certificate of a caller does not belong to the member at `url`; "" if it does."""
         if self.is_caller or not url or self._transport is None:  # The handshake has checked a member that was called.
             return ""
-        return self.network.credentials.find_wrong_host(self._transport, urlsplit(url).hostname or "")
+        return self.network.credentials.find_wrong_host(self._transport, server_name(url))
 
     def _answer_newcomer(self, hello: Hello) -> bool:
         """Send the list of members to a new member, and close. The new member opens other connections later."""

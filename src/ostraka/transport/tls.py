@@ -12,15 +12,15 @@ from __future__ import annotations
 import ipaddress
 import logging
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from ostraka.errors import ConfigurationError
+from ostraka.transport.reloading import Reloading
 
 if TYPE_CHECKING:  # Not imported at run time, so that `ostraka serve --help` starts fast.
     import asyncio
@@ -70,9 +70,9 @@ class TlsConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def files(self) -> list[Path]:
-        """All files that are reloaded when they change."""
-        named = (self.cert_file, self.key_file, self.trusted_ca_file, self.crl_file)
-        return [path for path in (*named, self.client_cert_file, self.client_key_file) if path is not None]
+        """The files of certificates and keys."""
+        named = (self.cert_file, self.key_file, self.trusted_ca_file, self.client_cert_file, self.client_key_file)
+        return [path for path in named if path is not None]
 
 
 def check(config: TlsConfig, urls: Sequence[str]) -> None:
@@ -192,27 +192,37 @@ class Credentials:
     def __init__(self, config: TlsConfig) -> None:
         """Raises ConfigurationError if a file can't be used."""
         self.config: Final = config
-        self._stamps = self._read_stamps()
-        self._server, self._client, self._revoked = self._load()
+        self._contexts: Final = Reloading("certificates", config.files, self._make_contexts)
+        # The lists are reloaded on their own: a broken renewal of a certificate must not delay a revocation.
+        lists = [config.crl_file] if config.crl_file else []
+        self._revoked: Final = Reloading("revocation lists", lists, self._read_revoked)
+        self._default_client: ssl.SSLContext | None = None  # Made only on demand, since the system's CAs load slowly.
 
     def server_context(self) -> ssl.SSLContext:
         """The context for the next connection to this port."""
-        self._reload()
-        assert self._server is not None, "a port with TLS has a certificate"
-        return self._server
+        server, _ = self._contexts.current()
+        assert server is not None, "a port with TLS has a certificate"
+        return server
 
     def client_context(self) -> ssl.SSLContext:
         """The context for the next connection to another member."""
-        self._reload()
-        if self._client is None:
-            self._client = self._make_client_context()
-        return self._client
+        _, client = self._contexts.current()
+        if client is None:
+            client = self._default_client = self._default_client or self._make_client_context()
+        return client
 
     def find_objection(self, transport: asyncio.BaseTransport) -> str:
-        """The reason to refuse the caller's certificate although a trusted CA has signed it; "" if it is accepted."""
-        config = self.config
-        if self._revoked and (serial := _first_revoked(transport.get_extra_info("ssl_object"), self._revoked)):
-            return f"the certificate with the serial number {serial:x} was revoked ({config.flag('crl-file')})"
+        """The reason to refuse the other side's certificate although a trusted CA has signed it; "" if it is accepted.
+
+        The rules apply to callers, and to members that this one calls.
+        """
+        config, connection = self.config, transport.get_extra_info("ssl_object")
+        if connection is None:
+            return ""
+        if revoked := self._revoked.current():
+            for issuer, serial in _verified_chain(connection):
+                if (issuer, serial) in revoked:
+                    return f"the certificate with the serial number {serial:x} was revoked ({config.flag('crl-file')})"
         certificate = transport.get_extra_info("peercert")
         if config.allowed_cns and common_name(certificate) not in config.allowed_cns:
             return (
@@ -240,41 +250,19 @@ class Credentials:
         """The user name in the caller's certificate; "" without --client-cert-auth."""
         return common_name(transport.get_extra_info("peercert")) if self.config.client_cert_auth else ""
 
-    def _read_stamps(self) -> list[tuple[int, int, int]]:
-        """Modification time, inode and size of each file, which show if a file has changed."""
-        stamps = []
-        for path in self.config.files:
-            try:
-                found = path.stat()
-                stamps.append((found.st_mtime_ns, found.st_ino, found.st_size))
-            except OSError:
-                stamps.append((0, 0, 0))
-        return stamps
-
-    def _reload(self) -> None:
-        """Reload the files if one has changed. If a new file is invalid, keep the old certificates."""
-        stamps = self._read_stamps()
-        if stamps == self._stamps:
-            return
-        self._stamps = stamps
-        try:
-            self._server, self._client, self._revoked = self._load()
-        except ConfigurationError as error:
-            log.error("the changed certificate files are invalid, so the previous certificates stay in use: %s", error)
-        else:
-            log.info("renewed certificates are in use: %s", ", ".join(map(str, self.config.files)))
-
-    def _load(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None, frozenset[int]]:
-        """The contexts for incoming and outgoing connections (None: no files), and the revoked serial numbers."""
+    def _make_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
+        """The contexts for incoming and outgoing connections. None: there are no files for it."""
         config = self.config
-        if not config.files:
-            return None, None, frozenset()
-        from ostraka.transport import pem
-
-        revoked = pem.read_revoked(config.flag("crl-file"), config.crl_file) if config.crl_file else frozenset()
         server = None if config.cert_file is None else self._make_server_context()
         is_client = (config.is_peer and config.files) or config.client_cert_file
-        return server, self._make_client_context() if is_client else None, revoked
+        return server, self._make_client_context() if is_client else None
+
+    def _read_revoked(self) -> frozenset[tuple[str, int]]:
+        if self.config.crl_file is None:
+            return frozenset()
+        from ostraka.transport import pem
+
+        return pem.read_revoked(self.config.flag("crl-file"), self.config.crl_file)
 
     def _make_server_context(self) -> ssl.SSLContext:
         context = _ServerContext(ssl.PROTOCOL_TLS_SERVER)
@@ -292,6 +280,7 @@ class Credentials:
     def _make_client_context(self) -> ssl.SSLContext:
         config = self.config
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.hostname_checks_common_name = False  # As in Go, only alternative names count. (RFC 9525 §2)
         if config.client_cert_file is not None:
             self._load_key_pair(context, "client-", config.client_cert_file, config.client_key_file)
         elif config.cert_file is not None:
@@ -311,26 +300,32 @@ class Credentials:
         if path is None:
             context.load_default_certs(purpose)
         else:
-            from ostraka.transport import pem
+            from ostraka.transport import certificate_flaws, pem
 
-            certificates = pem.read_certificates(self.config.flag("trusted-ca-file"), path)
-            context.load_verify_locations(cadata=pem.text_of(certificates))
+            flag = self.config.flag("trusted-ca-file")
+            certificates = pem.read_certificates(flag, path)
+            context.load_verify_locations(cadata=b"".join(each.data for each in certificates))
+            _log_flaws(flag, path, certificate_flaws.find_usage_flaws(certificates, purpose is ssl.Purpose.SERVER_AUTH))
 
     def _load_key_pair(
         self, context: ssl.SSLContext, prefix: str, cert_file: Path | None, key_file: Path | None
     ) -> None:
-        from ostraka.transport import pem
+        from ostraka.transport import certificate_flaws, pem
 
         assert cert_file is not None and key_file is not None, "`check` requires both"
         cert_flag, key_flag = self.config.flag(f"{prefix}cert-file"), self.config.flag(f"{prefix}key-file")
-        end = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file).not_valid_after_utc
-        if end < datetime.now(UTC):
-            log.warning("%s: the certificate in %s expired on %s: callers will refuse it", cert_flag, cert_file, end)
+        chain = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file)
+        _log_flaws(cert_flag, cert_file, certificate_flaws.find_flaws(chain, isinstance(context, _ServerContext)))
 
     def _restrict(self, context: ssl.SSLContext) -> None:
         context.minimum_version = VERSIONS[self.config.min_version]
         context.maximum_version = VERSIONS[self.config.max_version]
         _set_cipher_suites(context, self.config.cipher_suites)
+
+
+def _log_flaws(flag: str, path: Path, flaws: Iterable[str]) -> None:
+    for flaw in flaws:
+        log.warning("%s: the certificate in %s %s", flag, path, flaw)
 
 
 def _set_cipher_suites(context: ssl.SSLContext, suites: Sequence[str]) -> None:
@@ -390,13 +385,11 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return None
 
 
-def _first_revoked(connection: Any, revoked: frozenset[int]) -> int:
-    """The serial number of the first revoked certificate between the other side and its CA; 0 if there is none."""
+def _verified_chain(connection: Any) -> list[tuple[str, int]]:
+    """Issuer and serial number of each certificate between the other side and its CA."""
     from ostraka.transport import pem
 
     source = connection if hasattr(connection, "get_verified_chain") else connection._sslobj  # Before Python 3.13.
-    for each in source.get_verified_chain():
-        data = each if isinstance(each, bytes) else ssl.PEM_cert_to_DER_cert(each.public_bytes())
-        if (serial := pem.serial_number(data)) in revoked:
-            return serial
-    return 0
+    chain = source.get_verified_chain() or ()
+    data = [each if isinstance(each, bytes) else ssl.PEM_cert_to_DER_cert(each.public_bytes()) for each in chain]
+    return [pem.parse_certificate(each).id for each in data]

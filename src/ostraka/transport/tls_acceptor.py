@@ -191,10 +191,11 @@ _REASONS: Final = {
     "NO_SHARED_CIPHER": "the other side supports none of this side's cipher suites",
 }
 _VERIFY_HINTS: Final = {
-    18: "; it must be signed by a trusted CA, or be a trusted certificate itself",
+    18: "; it must be signed by a trusted CA, and have another subject than this CA",
     19: "; the trusted CAs don't include its CA",
     20: "; the trusted CAs don't include its CA, or it was sent without its intermediate CA",
-    26: "; its extended key usage must allow clients, if it calls, or servers, if it is called",
+    26: "; it needs the usages digitalSignature, and clientAuth to call or serverAuth to be called (not any)",
+    62: "; the host must be among its subject alternative names, the CommonName does not count",
 }
 """Additions to OpenSSL's messages, by the code of X509_verify_cert_error_string(3)."""
 _ALERT_HINTS: Final = {

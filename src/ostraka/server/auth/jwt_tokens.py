@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import jwt
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
-from cryptography.x509 import load_pem_x509_certificate
 
 from ostraka.database.auth import AuthState
 from ostraka.database.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import JwtSettings
+from ostraka.transport.pem import parse_certificates
 
 MAX_CACHED_TOKENS: Final = 10_000
 """Maximum number of verified tokens in the cache. Above it, the oldest one is evicted."""
@@ -126,7 +126,7 @@ def _read_keys(settings: JwtSettings) -> tuple[Any, Any]:
 
 
 def _public_key(data: bytes) -> Any:
-    return load_pem_x509_certificate(data).public_key() if b"CERTIFICATE" in data else load_pem_public_key(data)
+    return parse_certificates(data)[0].fields.public_key() if b"CERTIFICATE" in data else load_pem_public_key(data)
 
 
 def _read(path: Path) -> bytes:

@@ -121,11 +121,12 @@ class Listener:
         with_tls: Collection[socket.socket] = (),
         credentials: Credentials | None = None,
         keyspaces: Mapping[socket.socket, str] = MappingProxyType({}),
+        also_plain: Collection[socket.socket] = (),
     ) -> None:
         """Accept connections on sockets that are bound. `monitoring`: sockets for metrics and health checks only.
 
         `with_tls`: those of these sockets that use TLS with `credentials`. `keyspaces`: sockets for one keyspace only,
-        with its name.
+        with its name. `also_plain`: sockets with TLS that also serve clients without it.
         """
         self._credentials = credentials
         self.keyspace_routers = {name: port_router(self.member, self.router, name) for name in keyspaces.values()}
@@ -134,7 +135,8 @@ class Listener:
             detector = partial(ProtocolDetector, self, sock in monitoring, keyspace=keyspaces.get(sock, ""))
             if sock in with_tls:
                 assert credentials is not None, "a server with TLS has certificates"
-                secured, plain = partial(detector, has_tls=True), partial(detector, refusal=TLS_REQUIRED)
+                secured = partial(detector, has_tls=True)
+                plain = partial(detector, refusal="" if sock in also_plain else TLS_REQUIRED)
                 share = min(MAX_HANDSHAKES, self.max_connections // 2) // len(with_tls) + 1
                 acceptor = TlsAcceptor(self.loop, sock, credentials, secured, plain, self.log_problem, share)
                 self._tls_servers.append(acceptor)
@@ -423,10 +425,16 @@ class ProtocolDetector(asyncio.Protocol):
     def _refuse(self, reason: str) -> None:
         """Answer with this error, in gRPC or HTTP/1.1."""
         if self._data.startswith(HTTP2_START):
-            self._switch_to(GrpcProtocol(self._listener, RefusingRouter(reason)))
+            self._refuse_calls(RefusingRouter(reason))
         elif not HTTP2_START.startswith(self._data):
             # A client that expects TLS can't read this text. But most clients then report that the server has no TLS.
             self._answer(400, f"{reason}\n")
+
+    def _refuse_calls(self, router: RefusingRouter) -> None:
+        """Refuse the calls of this connection, and end it soon, since the client's next one may be accepted."""
+        protocol = GrpcProtocol(self._listener, router)
+        self._switch_to(protocol)
+        self._listener.loop.call_later(PENALTY_TICKS * TICK_SECONDS, protocol.connection.shutdown)
 
     def _answer(self, status: int, text: str) -> None:
         """Answer in HTTP/1.1, and close the connection, unless the client is gone."""

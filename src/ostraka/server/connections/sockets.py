@@ -1,6 +1,6 @@
 """Listening sockets for the server's URLs.
 
-As in etcd, `0.0.0.0` and `[::]` mean all IPv4 and IPv6 addresses, and the path of a `unix://` URL is the whole rest.
+As in etcd, `0.0.0.0` and `[::]` mean all IPv4 and IPv6 addresses.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ import socket
 from pathlib import Path
 from typing import Any, Final
 
+from ostraka.transport.urls import UNIX
+
 ALL_ADDRESSES: Final = ("0.0.0.0", "::")
-UNIX: Final = "unix://"
-UNIX_TLS: Final = "unixs://"
 BACKLOG: Final = 1024  # Connections that may wait until they are accepted.
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.errors import NotExecuted, TlsError
+from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router
 
 TLS_REQUIRED: Final = "this port requires TLS: use https:// in the URL, and give the client the CA's certificate"
@@ -11,11 +13,16 @@ TLS_UNSUPPORTED: Final = "this port has no TLS: use http:// in the URL, or give 
 
 
 class RefusingRouter(Router):
-    """A router without methods: every gRPC call fails with an error that has the reason."""
+    """A router without methods: every gRPC call fails with an error that has the reason.
 
-    def __init__(self, reason: str) -> None:
+    The status is UNAVAILABLE, which etcd's clients also get if etcd closes the connection instead.
+    """
+
+    def __init__(self, reason: str, error: type[NotExecuted] = TlsError) -> None:
+        """`error`: the error that Ostraka's client raises."""
         super().__init__()
+        self.fields.append((b"ostraka-error", error.__name__.encode()))
         self._reason: Final = reason
 
-    def explain(self, path: str) -> str:
-        return self._reason
+    def explain(self, path: str) -> tuple[Status, str]:
+        return Status.UNAVAILABLE, self._reason

@@ -19,13 +19,13 @@ from ostraka.consensus.quorum import faulty
 from ostraka.errors import ConfigurationError, Removed, Unavailable, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
 from ostraka.model.signing import domain
-from ostraka.server.process.config import ServerConfig, endpoint
+from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity, read_identity
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
-from ostraka.transport.tls import Credentials, uses_tls
+from ostraka.transport.tls import Credentials
 
 if TYPE_CHECKING:
     from ostraka.transport.keys import NodeKey
@@ -70,8 +70,7 @@ async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
             while True:
                 for url in urls:
                     try:
-                        context = credentials.client_context() if uses_tls(url) else None
-                        answer, roster = await ask_roster(*endpoint(url), hello, context)
+                        answer, roster = await ask_roster(url, hello, credentials)
                         joined = JoinInfo(answer.cluster, roster.members, roster.first)
                         if not keys:
                             return joined

@@ -14,10 +14,10 @@ from ostraka.consensus.quorum import phases
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
-from ostraka.server.connections.sockets import UNIX, UNIX_TLS
 from ostraka.server.process import identity
 from ostraka.transport import tls
 from ostraka.transport.tls import TlsConfig
+from ostraka.transport.urls import UNIX, endpoint
 
 DEFAULT_TOKEN = "etcd-cluster"  # etcd's default, so that the ids are etcd's too.
 WATCH_PROGRESS_INTERVAL: Duration = 600 * SECOND  # As in etcd.
@@ -66,7 +66,7 @@ class BackupSettings(msgspec.Struct, frozen=True):
 class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     """One member's configuration. Times are nanoseconds, sizes bytes.
 
-    URLs are `http://host:port` or `https://host:port`, and those for clients also `unix://path` or `unixs://path`.
+    URLs are `http://host:port`, `https://host:port`, `unix://path` or `unixs://path`.
     """
 
     name: str = "default"
@@ -280,24 +280,21 @@ def _check_cluster(config: ServerConfig) -> None:
         raise ConfigurationError(f"a member id of {shown} came out as 0: change --initial-cluster-token")
 
 
-def parse_urls(flag: str, text: str, unix: bool = False) -> tuple[str, ...]:
-    """The URLs of a comma-separated list, sorted as etcd sorts them. Raises ConfigurationError.
-
-    `unix`: allow the URLs of Unix sockets, too.
-    """
+def parse_urls(flag: str, text: str) -> tuple[str, ...]:
+    """The URLs of a comma-separated list, sorted as etcd sorts them. Raises ConfigurationError."""
     urls = [part.strip() for part in text.split(",") if part.strip()]
     if not urls:
         raise ConfigurationError(f"{flag} is empty: give at least one URL, such as http://localhost:2379")
-    return tuple(sorted(_checked_url(flag, url, unix) for url in urls))
+    return tuple(sorted(_checked_url(flag, url) for url in urls))
 
 
-def _checked_url(flag: str, url: str, unix: bool = False) -> str:
+def _checked_url(flag: str, url: str) -> str:
     scheme, found, rest = url.partition("://")
-    if unix and scheme in ("unix", "unixs") and rest:
+    if scheme in ("unix", "unixs") and rest:
         return url
     if not found or scheme not in ("http", "https"):
         raise ConfigurationError(
-            f"{flag}: URL scheme must be http or https: {url}: give http://host:port or https://host:port"
+            f"{flag}: URL scheme must be http, https, unix, or unixs: {url}: give http://host:port or unix://path"
         )
     try:
         parts = urlsplit(url)
@@ -320,12 +317,3 @@ def parse_cluster(flag: str, text: str) -> dict[str, tuple[str, ...]]:
             raise ConfigurationError(f"{flag}: {part!r} is not of the form name=http://host:port")
         cluster.setdefault(name, []).append(_checked_url(flag, url))
     return {name: tuple(sorted(urls)) for name, urls in cluster.items()}
-
-
-def endpoint(url: str) -> tuple[str, int]:
-    """Host and port of a URL that `parse_urls` has passed. For a Unix socket they are the URL and 0."""
-    if url.startswith((UNIX, UNIX_TLS)):
-        return UNIX + url.partition("://")[2], 0
-    parts = urlsplit(url)
-    assert parts.hostname is not None and parts.port is not None, url
-    return parts.hostname, parts.port

@@ -58,7 +58,7 @@ from ostraka.server.process import bootstrap, disk_space
 from ostraka.server.process.allocator import release_unused_memory, reuse_large_blocks
 from ostraka.server.process.auto_compaction import AutoCompaction
 from ostraka.server.process.backup_process import start_export
-from ostraka.server.process.config import ServerConfig, endpoint
+from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.corruption_check import CorruptionCheck
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.lease_expiry import LeaseExpiry
@@ -86,6 +86,7 @@ from ostraka.transport.http2.server import Router
 from ostraka.transport.network import Network
 from ostraka.transport.tcp import TcpNetwork
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
+from ostraka.transport.urls import endpoint
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -143,6 +144,7 @@ class Server:
         self._keyspace_sockets: dict[socket.socket, str] = {}  # The sockets for one keyspace, with its name.
         self._metrics_sockets: list[socket.socket] = []
         self._tls_sockets: set[socket.socket] = set()
+        self._plain_sockets: set[socket.socket] = set()  # A socket with URLs of both kinds is in both sets.
         self._client_credentials: Credentials | None = None
         self._joined: Final = joined
         self._make_dashboard: Final = make_dashboard
@@ -188,7 +190,7 @@ class Server:
         self._store = store = self._open_table(disk, birth)
         self._closers.append(store.close)
         network = TcpNetwork(loop, hello_of(config, *identity), peers, self._admit, self.clock.call_last, credentials)
-        network.with_tls = self._tls_sockets
+        network.with_tls, network.also_plain = self._tls_sockets, self._plain_sockets
         network.tell_roster = self._tell_roster
         self._closers.append(network.close)
         self.host = self._make_host(identity, disk, store, network, key)
@@ -366,29 +368,34 @@ class Server:
         return self.group.log_damage != "" or (view is not None and self.host.identity.member in view.started)
 
     def _listen(self, flag: str, urls: Sequence[str]) -> list[socket.socket]:
-        sockets = []
-        complete: dict[int, bool] = {}  # Ports that are open on all addresses already; True if they use TLS.
-        for url in urls:
+        """Open one socket for each address of these URLs. Raises ConfigurationError."""
+        sockets: dict[tuple[str, int], socket.socket] = {}
+        for url in sorted(urls, key=lambda url: endpoint(url)[0] not in ALL_ADDRESSES):
             host, port = endpoint(url)
-            if port in complete:
-                if complete[port] != uses_tls(url):
+            kind = self._tls_sockets if uses_tls(url) else self._plain_sockets
+            everywhere = sockets.get(("", port))
+            if everywhere is not None and host not in ALL_ADDRESSES:
+                if everywhere not in kind:  # Otherwise, a URL for localhost would open all addresses without TLS.
                     raise ConfigurationError(
-                        f"{flag}: port {port} can't be used with and without TLS: change one of them"
+                        f"{flag}: {url} has the port of a URL for all addresses, but another scheme: give both the "
+                        "same host, or different ports"
                     )
                 continue
-            if host in ALL_ADDRESSES:
-                complete[port] = uses_tls(url)
-            try:
-                sock = bind(host, port)
-            except OSError as error:
-                in_use = error.errno == errno.EADDRINUSE
-                reason = "address already in use by another process" if in_use else error.strerror or error
-                raise ConfigurationError(f"{flag}: can't listen on {url}: {reason}; choose another address") from error
-            self._closers.append(sock.close)
-            sockets.append(sock)
-            if uses_tls(url):
-                self._tls_sockets.add(sock)
-        return sockets
+            address = ("" if host in ALL_ADDRESSES else host, port)
+            if address not in sockets:
+                sockets[address] = self._bind(flag, url)
+            kind.add(sockets[address])
+        return list(sockets.values())
+
+    def _bind(self, flag: str, url: str) -> socket.socket:
+        try:
+            sock = bind(*endpoint(url))
+        except OSError as error:
+            in_use = error.errno == errno.EADDRINUSE
+            reason = "address already in use by another process" if in_use else error.strerror or error
+            raise ConfigurationError(f"{flag}: can't listen on {url}: {reason}; choose another address") from error
+        self._closers.append(sock.close)
+        return sock
 
     def _failed(self, failure: StorageError) -> None:
         match failure:
@@ -434,9 +441,13 @@ class Server:
         self.corruption_check.start()
         reserves = disk_space.Reserves(self.config.directories, self.disk.run_later)
         disk_space.DiskSpaceMonitor(self.member, self._free_bytes, reserves, self._scale).start()
-        credentials = self._client_credentials
         await self.listener.start(
-            self._client_sockets, self._metrics_sockets, self._tls_sockets, credentials, self._keyspace_sockets
+            self._client_sockets,
+            self._metrics_sockets,
+            self._tls_sockets,
+            self._client_credentials,
+            self._keyspace_sockets,
+            self._plain_sockets,
         )
         self.lifecycle.start()
         self.systemd.start_watchdog()

@@ -157,14 +157,14 @@ class Router:
         self.routes[path] = route
         self._services.add(service)
 
-    def explain(self, path: str) -> str:
-        """The error text for an unknown method, as in grpc-go."""
+    def explain(self, path: str) -> tuple[Status, str]:
+        """The status and the error text for an unknown method, as in grpc-go."""
         service, slash, method = path.removeprefix("/").rpartition("/")
         if not slash:
-            return f'malformed method name: "{path}"'
+            return Status.UNIMPLEMENTED, f'malformed method name: "{path}"'
         if service not in self._services:
-            return f"unknown service {service}"
-        return f"unknown method {method} for service {service}"
+            return Status.UNIMPLEMENTED, f"unknown service {service}"
+        return Status.UNIMPLEMENTED, f"unknown method {method} for service {service}"
 
 
 class ServerCall(Stream):
@@ -634,7 +634,8 @@ class ServerConnection(Connection[ServerCall]):
             self.stream_error(stream_id, ErrorCode.REFUSED_STREAM, "too many streams are open")
             return
         if head.error is None:
-            http, status, text = 200, Status.UNIMPLEMENTED, self._router.explain(head.path)
+            http = 200
+            status, text = self._router.explain(head.path)
         else:
             http, status, text = head.error
         if not http:
@@ -642,7 +643,7 @@ class ServerConnection(Connection[ServerCall]):
             return
         self._count_reset()
         first = _STATUS_200 if http == 200 else literal(b":status", b"%d" % http)
-        block = first + literal(*_CONTENT_TYPE) + literal(b"grpc-status", b"%d" % status)
+        block = first + literal(*_CONTENT_TYPE) + self.fields + literal(b"grpc-status", b"%d" % status)
         self.emit_headers(stream_id, block + literal(b"grpc-message", write_message(text)), True)
         if not ends:
             self.emit(frames.rst_stream(stream_id, ErrorCode.NO_ERROR))

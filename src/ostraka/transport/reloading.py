@@ -1,0 +1,53 @@
+"""A value that is made from files, and made again when they change."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, Generic, TypeVar
+
+from ostraka.errors import ConfigurationError
+
+log = logging.getLogger("ostraka.tls")
+
+Value = TypeVar("Value")
+
+
+class Reloading(Generic[Value]):
+    """The result of `load` for the last valid content of these files."""
+
+    def __init__(self, subject: str, files: Sequence[Path], load: Callable[[], Value]) -> None:
+        """`subject` names the content in the log. `load` and this method raise ConfigurationError."""
+        self._subject: Final = subject
+        self._files: Final = files
+        self._load: Final = load
+        self._stamps = list(map(_stamp, files))
+        self._value = load()
+        self._problem = ""  # The reason why the last attempt to reload has failed.
+
+    def current(self) -> Value:
+        """The value. It is reloaded first if a file has changed."""
+        stamps = list(map(_stamp, self._files))
+        if stamps == self._stamps:
+            return self._value
+        try:
+            self._value, self._stamps, self._problem = self._load(), stamps, ""
+        except ConfigurationError as error:
+            # A file can become readable without a change, as when the process has a free descriptor again.
+            self._stamps = [] if isinstance(error.__cause__, OSError) else stamps
+            if str(error) != self._problem:
+                self._problem = str(error)
+                log.error("the changed files can't be used, so the previous %s stay in use: %s", self._subject, error)
+        else:
+            log.info("renewed %s are in use: %s", self._subject, ", ".join(map(str, self._files)))
+        return self._value
+
+
+def _stamp(path: Path) -> tuple[int, ...]:
+    """The properties that show a change of a file. Tools such as `cp -p` keep the time of modification."""
+    try:
+        found = path.stat()
+    except OSError:
+        return ()
+    return found.st_mtime_ns, found.st_ctime_ns, found.st_ino, found.st_size

@@ -199,6 +199,7 @@ GOLDEN = [
     (c.LeaseTimeLeft(7, 8, 9, (b"k",)), "950e07080991c4016b"),
     (c.CreateKeyspace("a", 2, (b"k",), (1, 2)), "9532a1610291c4016b920102"),
     (c.DeleteKeyspace("a"), "9237a161"),
+    (c.DeleteClosedKeyspace("a", 1, 2), "943ba1610102"),
     (c.InKeyspace("a", c.RoleRevokePermission("r", b"k")), "9336a1619420a172c4016bc400"),
     (c.KeyspaceCreated(c.Keyspace("a", 1, 2, (3, 4), (b"k",), (1, 2))), "923296a161010292030491c4016b920102"),
     (c.CreateBucket("a", ValueType.COUNTER, 3, 2, 2, 1, True, (1, 2)), "9933a161a7636f756e74657203020201c3920102"),

@@ -137,7 +137,7 @@ class Node:
 class Cluster:
     """Three nodes, and others that join them."""
 
-    def __init__(self, consensus=RAFT, settings=None, **upkeep):
+    def __init__(self, consensus=RAFT, settings=None, version=c.COMMAND_VERSION, **upkeep):
         self.loop, self.consensus, self.settings = Loop(), consensus, settings or Settings()
         self.upkeep = FlushPolicy(**upkeep)
         self.networks, self.nodes, self.cut_off = {}, {}, {}
@@ -145,7 +145,7 @@ class Cluster:
             self.start(number)
         self.until(lambda: self.leader(DEFAULT_GROUP))
         self.do(c.InitialMembers(tuple((number, (f"http://{number}",)) for number in (1, 2, 3))))
-        self.do(c.ClusterVersion(c.COMMAND_VERSION))
+        self.do(c.ClusterVersion(version))
 
     def start(self, number, files=None, store=None, voters=(1, 2, 3)):
         """Start a node, by default with an empty disk and table."""

@@ -8,16 +8,20 @@ import random
 import pytest
 
 from ostraka.database.commands import DeleteRange, Keyspace, Put
+from ostraka.database.watch import EventFilter, Watcher, Watchers, WatchLimits
+from ostraka.database.watch_index import interval_of
 from ostraka.errors import Refused
 from ostraka.model.ids import SECOND
 from ostraka.node import change_feed
 from ostraka.node.change_feed import ChangeFeed
-from ostraka.sharding.commands import BeginMove, Prepare, Split, TxnId, Write
+from ostraka.sharding.commands import BeginMove, Drop, Prepare, Split, TxnId, Write
 from ostraka.sharding.steps import Propose
+from tests.database.dict_table import DictTable
 from tests.node.small_cluster import Cluster
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
 KEYS = (b"a", b"b", b"x", b"z")
+KEYSPACE = Keyspace("orders", 1, LEDGER, (LEFT, RIGHT), (b"m",), (1,))
 
 
 class Feed:
@@ -26,10 +30,9 @@ class Feed:
     def __init__(self, clock, groups) -> None:
         self.events: list[tuple[int, bytes, object, object]] = []
         self.revisions: list[int] = []  # Up to which the changes were complete.
-        keyspace = Keyspace("orders", 1, LEDGER, (LEFT, RIGHT), (b"m",), (1,))
         self.restarts = -1
         self.feed = None
-        self.feed = ChangeFeed(clock, keyspace, groups, self.publish, self.restart)
+        self.feed = ChangeFeed(clock, KEYSPACE, groups, self.publish, self.restart)
         self.events.clear()
 
     def publish(self, changes, revision):
@@ -87,7 +90,7 @@ def clock(local):
 @pytest.mark.parametrize("seed", range(5))
 def test_changes_come_in_order_once_and_whole(seed, monkeypatch):
     dice = random.Random(seed)
-    monkeypatch.setattr(change_feed, "MAX_WAITING_CHANGES", dice.choice([3, 10_000]))
+    monkeypatch.setattr(change_feed, "MAX_WAITING_BYTES", dice.choice([1000, 1 << 20]))
     local = LocalKeyspace()
     stir(local, dice, 5)
     feed = Feed(local.clock, local.groups)
@@ -103,6 +106,106 @@ def test_changes_come_in_order_once_and_whole(seed, monkeypatch):
     for _, key, old, new in feed.events:  # With few waiting changes, they come from the history, without old values.
         assert key not in now or old is None or old == now[key]
         now[key] = new
+
+
+class Replica:
+    """Another member's replica of a group. It applies the group's log when the test says so."""
+
+    def __init__(self, group, log) -> None:
+        self.id, self.log, self.applied, self.table = group.id, log, 0, DictTable()
+        self.machine = group._make_machine(self.table)
+        self.observers, self.on_installed = [], []
+
+    def query(self, query):
+        return self.machine.read(query, self.table)
+
+    def advance(self, count, by_snapshot=False):
+        entries, self.log = self.log[:count], self.log[count:]
+        for entry in entries:
+            outcome, self.applied = self.machine.apply(entry, self.table), entry.index
+            for observer in () if by_snapshot else self.observers:
+                observer(entry, outcome)
+        for installed in self.on_installed if by_snapshot else ():
+            installed()
+
+
+class WatchOfAll:
+    """A member's first watch, of all keys with their previous values."""
+
+    full = False
+
+    def __init__(self, clock, replicas, start) -> None:
+        self.events, self.watchers = [], Watchers(self, 0, WatchLimits(history_changes=3))
+        self.feed = ChangeFeed(clock, KEYSPACE, replicas, self.publish, self.watchers.replace_state)
+        self.previous_value = self.feed.previous_value
+        self.watchers.add(Watcher(interval_of(b"\0", b"\0"), EventFilter(prev_kv=True), start, 0, self))
+
+    def publish(self, changes, revision):
+        self.watchers.add_changes(changes)
+        self.watchers.revision = revision
+
+    def read_history(self, first):
+        return self.feed.read_history(first, 3, 1 << 20)
+
+    def deliver(self, watcher, batch):
+        self.events += [(each.revision, each.key, each.old, each.new) for each in batch.changes]
+        return 1
+
+
+@pytest.fixture(scope="module")
+def history():
+    """A keyspace after a compaction, writes and moves; its logs; and its changes since the compaction."""
+    dice, local = random.Random(1), LocalKeyspace()
+    logs, changes = {number: [] for number in local.groups}, []
+    for number, group in local.groups.items():
+        group.observers.append(lambda entry, outcome, log=logs[number]: log.append(entry))
+        group.observers.append(lambda entry, outcome: changes.extend(outcome.changes))
+    stir(local, dice, 3)
+    compacted = clock(local)
+    local.run(local.gateway.compact(compacted))
+    for _ in range(6):
+        stir(local, dice, 8)
+        for _ in range(3):  # Former owners drop their copies.
+            local.advance(40 * SECOND)
+            local.run(local.gateway.tidy())
+    assert Drop in local.kinds()
+    later = [(each.revision, each.key, each.old, each.new) for each in changes if each.revision > compacted]
+    return local, logs, compacted, sorted(later, key=lambda event: event[:2])
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_watch_gets_each_change_with_its_previous_value_however_the_groups_lag(history, seed, monkeypatch):
+    local, logs, compacted, expected = history
+    dice = random.Random(seed)
+    monkeypatch.setattr(change_feed, "MAX_WAITING_BYTES", dice.choice([1000, 1 << 20]))
+    replicas = {number: Replica(group, logs[number]) for number, group in local.groups.items()}
+    for replica in replicas.values():
+        replica.advance(dice.choice([0, 20, 100, 1000]))
+    watch, snapshots = WatchOfAll(local.clock, replicas, compacted + 1), dice.choice([0, 0.1])
+    while True:
+        local.clock.run()
+        assert watch.feed._waiting_bytes <= change_feed.MAX_WAITING_BYTES
+        while watch.watchers.turn():
+            pass
+        if not (behind := [each for each in replicas.values() if each.log]):
+            break
+        dice.choice(behind).advance(dice.choice([1, 1, 5, 60]), dice.random() < snapshots)
+    assert [event[0] for event in watch.events] == [event[0] for event in expected]
+    assert sorted(watch.events, key=lambda event: event[:2]) == expected
+
+
+@pytest.mark.parametrize(("key", "start", "to"), [(b"a", b"", RIGHT), (b"z", b"m", LEFT)])
+def test_previous_values_after_a_move_come_from_the_new_owner(key, start, to):
+    local = LocalKeyspace()
+    local.run(local.gateway.execute(Put(key, b"1")))
+    local.run(local.gateway.change_ranges(BeginMove(start, 1, to)))
+    local.run(local.gateway.tidy())
+    local.advance(SECOND)
+    *_, last = [local.run(local.gateway.execute(Put(key, value))).revision for value in (b"2", b"3")]
+    local.advance(SECOND)
+    watch = WatchOfAll(local.clock, local.groups, last)
+    watch.watchers.turn()
+    assert [(old.value, new.value) for *_, old, new in watch.events] == [(b"2", b"3")]
 
 
 def test_an_undecided_transaction_delays_no_other_and_a_committed_one_all_later_ones():

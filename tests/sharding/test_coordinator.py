@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from random import Random
 
 import pytest
@@ -22,12 +23,16 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.txn import execute, txn_error
-from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown, Refused, TimedOut
+from ostraka.errors import Conflict, FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Refused, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.sharding import shard
 from ostraka.sharding.commands import (
     Abort,
+    BeginMove,
     Decide,
     Execute,
+    Floor,
+    Forgotten,
     KeyRange,
     Prepare,
     PrepareAndDecide,
@@ -39,7 +44,7 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.coordinator import Committed, Gateway
-from ostraka.sharding.steps import Propose
+from ostraka.sharding.steps import Ask, Propose
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
@@ -455,6 +460,106 @@ def test_a_compaction_refuses_old_reads_and_old_transactions(keyspace):
     assert values(keyspace, at=5) == {"a": "3"} and values(keyspace) == {"a": "4"}
     with pytest.raises(Conflict):
         keyspace.run(gateway.commit(4, (), (put(b"a", b"1"),), b"r"))
+
+
+# ---- An error that says "not executed" stays true --------------------------------------------------------------------
+
+
+def lagging(work, snapshot):
+    """Run a work on a member whose replica of the ledger has this snapshot, until its first read index."""
+    assert work.send(None) == Ask(LEDGER, ReadClock())
+    return (yield from tampered(work, None, snapshot))
+
+
+def tampered(work, steps, value=None):
+    """Run a work. `steps` may replace its steps by other works."""
+    act = work.send
+    while True:
+        try:
+            step = act(value)
+        except StopIteration as end:
+            return end.value
+        try:
+            other = steps and steps(step)
+            act, value = work.send, (yield from other) if other else (yield step)
+        except (NotExecuted, OutcomeUnknown) as error:
+            act, value = work.throw, error
+
+
+@pytest.mark.parametrize("writes", [(put(b"z", b"1"),), (DeleteRange(b"a", b"c"),), (DeleteRange(b"y", b"\0"),)])
+@pytest.mark.parametrize("compacts", [False, True])
+def test_a_commit_without_reads_is_executed_once_on_the_newest_keys_at_a_member_that_lags(keyspace, writes, compacts):
+    """The first call is delayed on its way to another member, and arrives after the retry."""
+    run, gateway = keyspace.run, keyspace.gateway
+    old = run(gateway.snapshot())
+    for name in (b"a", b"y", b"y"):
+        newest = run(gateway.execute(Put(name, b"old"))).revision
+    if compacts:
+        run(gateway.compact(newest))
+    retry = run(lagging(gateway.commit(0, (), writes, b"request"), old))
+    assert retry.timestamp > newest and values(keyspace) != {"a": "old", "y": "old"}
+    run(gateway.execute(Put(writes[0].key, b"later")))
+    assert run(gateway.commit(0, (), writes, b"request")) == retry
+    assert values(keyspace)[writes[0].key.decode()] == "later"
+
+
+def test_no_attempt_with_locks_commits_after_a_conflict_of_its_retry(keyspace, monkeypatch):
+    """The retry would have to read too many rows to check its range. The first attempt has checked it in time."""
+    monkeypatch.setattr(shard, "MAX_CHANGES_TO_SCAN", 1)
+    run, gateway, read, first = keyspace.run, keyspace.gateway, KeyRange(b"n", b"p"), TxnId(2, 9, 9, 1)
+    run(gateway.execute(Put(b"o", b"1")))
+    locked = run(propose(RIGHT, Prepare(first, 2, (read,), (put(b"q", b"1"),))))
+    run(gateway.execute(Put(b"z", b"1")))
+    with pytest.raises(Conflict):
+        run(gateway.commit(2, (read,), (put(b"q", b"1"),), b"request"))
+    assert run(propose(LEDGER, Decide(first, ((RIGHT, locked.index),), b"request", 2))) == Forgotten()
+    assert run(gateway.commit(3, (read,), (put(b"r", b"1"),), b"request", 2)).timestamp, "a new attempt may commit"
+
+
+def test_no_call_commits_at_a_new_owner_after_a_conflict_at_the_former_one(keyspace):
+    """The groups have different floors, for instance during a compaction."""
+    run, gateway = keyspace.run, keyspace.gateway
+    run(gateway.execute(Put(b"b", b"1")))
+    old = run(gateway.snapshot())
+    run(gateway.change_ranges(BeginMove(b"m", 1, LEFT)))
+    run(gateway.tidy())
+    keyspace.advance(SECOND)
+    run(propose(RIGHT, Floor(3)))
+    for call in (lambda work: lagging(work, old), lambda work: work):
+        with pytest.raises(Conflict):
+            run(call(gateway.commit(2, (key(b"z"),), (put(b"z", b"1"),), b"request")))
+
+
+def test_the_deletion_of_a_missing_key_is_no_conflict(keyspace):
+    gateway = keyspace.gateway
+    works = gateway.commit(1, (), (put(b"z", None),), b"1"), gateway.commit(1, (key(b"z"),), (put(b"z", b"1"),), b"2")
+    keyspace.finish(*map(keyspace.start, works))
+    assert values(keyspace) == {"z": "1"}
+
+
+@pytest.mark.parametrize("refused", [Resolve, PrepareAndDecide])
+def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
+    """The first decision is delayed, and its repetition meets a lock. Then a proposal finds no leader."""
+    keyspace, delayed, refusals = LocalKeyspace(left=LEDGER), [], []
+    keyspace.run(propose(LEDGER, Prepare(TxnId(1, 0, 0, 0), 1, (), (put(b"a", b"dead"),))))
+
+    def fail(error):
+        yield from ()
+        raise error
+
+    def steps(step):
+        kind = type(getattr(step, "command", None))
+        if kind is PrepareAndDecide and not delayed:
+            delayed.append(step.command)
+            return fail(OutcomeUnknown("lost"))
+        if kind is refused and PrepareAndDecide in keyspace.kinds() and not refusals:
+            refusals.append(step)
+            return fail(NotLeader("no leader"))
+        return None
+
+    with contextlib.suppress(OutcomeUnknown):
+        keyspace.run(tampered(keyspace.gateway.execute(Put(b"a", b"1")), steps))
+    assert delayed and refusals
 
 
 # ---- Time limits -----------------------------------------------------------------------------------------------------

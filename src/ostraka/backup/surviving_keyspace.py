@@ -35,8 +35,9 @@ from ostraka.sharding.commands import (
 class SurvivingKeyspace:
     """A sharded keyspace at its last revision for which the survivors have everything."""
 
-    def __init__(self, survivors: Sequence[Survivor], keyspace: Keyspace) -> None:
+    def __init__(self, survivors: Sequence[Survivor], keyspace: Keyspace, first_revision: Timestamp = 0) -> None:
         """Raises StorageError."""
+        self._make_machines: Final = machines(keyspace, first_revision)
         self.name: Final = keyspace.name
         self._ledger: Final = keyspace.ledger
         self._tables: Final[dict[GroupId, Table]] = {}
@@ -61,7 +62,7 @@ class SurvivingKeyspace:
         runs = [run for each in survivors for run in each.runs_of(group)]
         log = CONTINUE[survivors[0].engine](applied, runs)
         self.has_gaps = self.has_gaps or bool(log.lost)
-        self._tables[group], self._machines[group] = table, machines(keyspace)[group](table)
+        self._tables[group], self._machines[group] = table, self._make_machines[group](table)
         self._last[group] = Entry(applied.index, applied.epoch, applied.stamp)
         if group == self._ledger:
             self.has_gaps = self.has_gaps or not self._advance()

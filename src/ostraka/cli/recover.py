@@ -17,6 +17,7 @@ from ostraka.backup.survivors import Recovered, Survivor, read_survivor
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve import configure
 from ostraka.cli.snapshot import BOOLEANS
+from ostraka.database.keyspaces import first_revision
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
@@ -81,7 +82,8 @@ def recover(arguments: Sequence[str]) -> int:
 def _save_keyspaces(recovered: Recovered, directory: Path) -> None:
     """Write a backup of each sharded keyspace, and print how to restore it. Raises StorageError, OSError."""
     for each in recovered.keyspaces:
-        keyspace, path = SurvivingKeyspace(recovered.survivors, each), directory / f"{each.name}.db"
+        keyspace = SurvivingKeyspace(recovered.survivors, each, first_revision(recovered.table, each.name))
+        path = directory / f"{each.name}.db"
         _write(path, keyspace.backup())
         print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}, the same in all its groups")
         if keyspace.has_gaps:

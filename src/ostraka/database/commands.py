@@ -418,6 +418,14 @@ class DeleteKeyspace(Command, frozen=True, tag=55):
     name: str
 
 
+class DeleteClosedKeyspace(Command, frozen=True, tag=59):
+    """As `DeleteKeyspace`, for the keyspace with this number, whose ledger was closed at this revision."""
+
+    name: str
+    number: Unsigned
+    revision: Unsigned
+
+
 class InKeyspace(Command, frozen=True, tag=54):
     """Change a role's permissions for the keys of a sharded keyspace, in place of those for the default one.
 
@@ -570,6 +578,12 @@ class ReadStatus(msgspec.Struct, frozen=True, gc=False):
 
 class ListKeyspaces(msgspec.Struct, frozen=True, gc=False):
     """List the sharded keyspaces, in the order of their creation. Answer: a tuple of `Keyspace`."""
+
+
+class ReadFirstRevision(msgspec.Struct, frozen=True, gc=False):
+    """Read the first revision of the sharded keyspace with this name. Answer: see `keyspaces.first_revision`."""
+
+    name: str
 
 
 class ListDeletedGroups(msgspec.Struct, frozen=True, gc=False):
@@ -826,6 +840,7 @@ decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
     | ForServer
     | CreateKeyspace
     | DeleteKeyspace
+    | DeleteClosedKeyspace
     | _BucketCommand
     | Calls
 ).decode

@@ -1,8 +1,10 @@
 """Sharded keyspaces: their names, groups and first ranges.
 
 A row `zk` and the keyspace's number holds its `Keyspace`, until the keyspace is deleted. Then the row `zj` holds the
-last number and the last group id that were used, so that they are never used again. Replies are stored and compared
-between members, so the text of an error must not change.
+last number and the last group id that were used, so that they are never used again. A row `zj` and a name holds the
+first revision of the next keyspace with this name, so that the two have no revision in common.
+
+Replies are stored and compared between members, so the text of an error must not change.
 """
 
 from __future__ import annotations
@@ -12,7 +14,15 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import Code, CreateKeyspace, Failure, Keyspace, KeyspaceCreated
+from ostraka.database.commands import (
+    Code,
+    CreateKeyspace,
+    DeleteClosedKeyspace,
+    DeleteKeyspace,
+    Failure,
+    Keyspace,
+    KeyspaceCreated,
+)
 from ostraka.database.digest import TrackedTable
 from ostraka.database.members import MembershipStatus, address_of
 from ostraka.database.names import KEYSPACE_ROWS, name_error
@@ -23,6 +33,8 @@ MAX_GROUPS: Final = 64
 """Maximum number of groups in a cluster, with the default one. Each group costs every member CPU and memory."""
 MAX_SPLITS: Final = 1000
 """Maximum number of split keys of a new keyspace. Each snapshot of a ledger lists all ranges."""
+REVISION_GAP: Final = 1000
+"""The revisions that are skipped after a deleted keyspace's last one, since its clean-up may still use a few."""
 
 _LAST_IDS: Final = b"zj"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -38,6 +50,11 @@ def known(table: Table) -> tuple[Keyspace, ...]:
 def exists(table: Table, name: str) -> bool:
     """True if there is a sharded keyspace of this name."""
     return any(each.name == name for each in known(table))
+
+
+def first_revision(table: Table, name: str) -> int:
+    """A revision above all revisions of the deleted keyspaces with this name; 0: there were none."""
+    return int(table.get(_LAST_IDS + name.encode()) or 0)
 
 
 def unknown(name: str) -> Failure:
@@ -63,11 +80,13 @@ def create(version: int, table: TrackedTable, command: CreateKeyspace) -> Keyspa
     return KeyspaceCreated(keyspace)
 
 
-def delete(table: TrackedTable, name: str) -> Failure | None:
+def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) -> Failure | None:
     """Delete a keyspace."""
-    keyspace = next((each for each in known(table.table) if each.name == name), None)
-    if keyspace is None:
-        return unknown(name)
+    keyspace = next((each for each in known(table.table) if each.name == command.name), None)
+    if keyspace is None or (isinstance(command, DeleteClosedKeyspace) and command.number != keyspace.number):
+        return unknown(command.name)
+    if isinstance(command, DeleteClosedKeyspace):
+        table.put(_LAST_IDS + command.name.encode(), b"%d" % (command.revision + REVISION_GAP))
     table.put(_LAST_IDS, _encode(_last_ids(table.table)))
     table.delete(KEYSPACE_ROWS[0] + keyspace.number.to_bytes(8, "big"))
     return None

@@ -40,6 +40,7 @@ from ostraka.database.commands import (
     CreateKeyspace,
     DatabaseStatus,
     DeleteBucket,
+    DeleteClosedKeyspace,
     DeleteKeyspace,
     DeleteRange,
     Done,
@@ -75,6 +76,7 @@ from ostraka.database.commands import (
     Range,
     ReadApplication,
     ReadCurrent,
+    ReadFirstRevision,
     ReadHistory,
     ReadStatus,
     RegisterSession,
@@ -139,6 +141,7 @@ _SINCE_VERSION_2: Final[tuple[type[Command], ...]] = (
 _SINCE_VERSION_3: Final[tuple[type[Command], ...]] = (CreateKeyspace,)
 _SINCE_VERSION_4: Final[tuple[type[Command], ...]] = (CreateBucket, DeleteBucket, ChangeRing, DeleteKeyspace)
 _SINCE_VERSION_5: Final[tuple[type[Command], ...]] = (SetSessionKey,)
+_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (DeleteClosedKeyspace,)
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
 """Loads an `Application` from this table. The second argument is `certified`."""
@@ -201,7 +204,7 @@ class Database:
             DeleteBucket: partial(self._notify_if_done, buckets.delete),
             ChangeRing: partial(self._notify_if_done, buckets.change_ring),
             SetSessionKey: partial(self._notify_if_done, buckets.set_session_key),
-            DeleteKeyspace: self._delete_keyspace,
+            **dict.fromkeys((DeleteKeyspace, DeleteClosedKeyspace), self._delete_keyspace),
             Calls: self._call_application,
         }
         if certified:
@@ -293,6 +296,8 @@ class Database:
                 return self._auth
             case ListKeyspaces():
                 return keyspaces.known(table)
+            case ReadFirstRevision():
+                return keyspaces.first_revision(table, query.name)
             case ListDeletedGroups():
                 return keyspaces.deleted_groups(table)
             case ListBuckets():
@@ -585,10 +590,10 @@ class Database:
             self._notices.append(command)
         return reply
 
-    def _delete_keyspace(self, command: DeleteKeyspace) -> Reply:
+    def _delete_keyspace(self, command: DeleteKeyspace | DeleteClosedKeyspace) -> Reply:
         if self._alarms.has(AlarmKind.CORRUPT):
             return error_messages.CORRUPT
-        if refused := keyspaces.delete(self._tracked, command.name):
+        if refused := keyspaces.delete(self._tracked, command):
             return refused
         self._auth.forget_keyspace(command.name)
         self._notices.append(command)
@@ -657,6 +662,8 @@ class Database:
                 self._commands[Calls] = self._refuse_unknown
         if self._state.cluster_version < 5:
             self._commands |= dict.fromkeys(_SINCE_VERSION_5, self._refuse_unknown)
+        if self._state.cluster_version < 12:
+            self._commands |= dict.fromkeys(_SINCE_VERSION_12, self._refuse_unknown)
 
     def _refuse_unknown(self, command: Command) -> Reply:
         return error_messages.UNKNOWN_COMMAND

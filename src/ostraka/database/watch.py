@@ -228,7 +228,7 @@ class Watchers:
                 if watched.prev_kv and change.old is not None and not change.old.key:  # Only a summary was read.
                     change = Change(change.revision, change.key, self._previous_value(change, {}), change.new)
                 watched.pending.append(change)
-                size = _memory_size(change)
+                size = memory_size(change)
                 watched.pending_bytes += size
                 self.pending_bytes += size
                 if self.pending_bytes > self._limits.pending_bytes:
@@ -296,7 +296,7 @@ class Watchers:
             if size > self._limits.batch_bytes and change.revision != changes[at - 1].revision:
                 yield changes[start:at]
                 start, size = at, 0
-            size += _memory_size(change)
+            size += memory_size(change)
         yield changes[start:]
 
     def _finish_batch(self, batch: ChangeBatch) -> None:
@@ -477,7 +477,7 @@ def _has_sent_exactly(watcher: Watcher, revision: int) -> bool:
     )
 
 
-def _memory_size(change: Change) -> int:
+def memory_size(change: Change) -> int:
     """The approximate size of a change in memory, in bytes."""
     size = 300 + len(change.key)
     for pair in (change.old, change.new):

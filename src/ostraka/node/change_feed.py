@@ -5,6 +5,9 @@ change waits here until all earlier ones are known. All changes up to the ledger
 hold: the replicas of all data groups have applied the entries that the ledger names, and no committed transaction has
 locks. Only local replicas are read, so this needs no messages.
 
+The feed observes the changes while the groups apply them. Those that it has not observed, or not kept, are only in the
+history. It publishes nothing until it has passed all of them, and tells the watches to read the history instead.
+
 Evidence: tests/node/test_change_feed.py.
 """
 
@@ -13,12 +16,11 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Final
 
-from msgspec.structs import replace
-
 from ostraka.database.commands import HistoryPage, Keyspace, KeyValue, Range, ReadHistory
+from ostraka.database.watch import memory_size
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
@@ -28,6 +30,7 @@ from ostraka.sharding.commands import (
     ABORTED,
     Forgotten,
     FoundAt,
+    HeldRanges,
     ListHeldRanges,
     ListPrepared,
     ReadAt,
@@ -37,11 +40,13 @@ from ostraka.sharding.commands import (
     Timestamp,
 )
 from ostraka.sharding.holdings import READABLE
+from ostraka.sharding.routing import owner_of
 
-MAX_WAITING_CHANGES = 10_000
-"""Maximum number of changes that wait in memory for earlier ones. Above it, they are read from the history again."""
+MAX_WAITING_BYTES = 16 << 20
+"""Maximum memory of the changes that wait for earlier ones. Above it, watches read them from the history."""
 
 _revision: Final = attrgetter("revision")
+_group: Final = itemgetter(0)
 
 
 class ChangeFeed:
@@ -65,26 +70,27 @@ class ChangeFeed:
         self.revision: Timestamp = 0  # All changes up to this revision are known.
         self._clock: Final = clock
         self._ledger: Final = groups[keyspace.ledger]
-        self._data: Final = [groups[group] for group in keyspace.data]
+        self._data: Final = {group: groups[group] for group in keyspace.data}
         self._publish: Final = publish
         self._restart: Final = restart
         self._permissions: Final = permissions
         self._snapshot: Snapshot | None = None  # The snapshot whose entries are not all applied yet.
-        # Later changes by revision and key, each with its group's place among the data groups.
-        self._waiting: dict[tuple[Timestamp, bytes], tuple[int, Change]] = {}
-        self._reads_history = True  # True while changes must be read from the history, since some were not observed.
+        # Later changes by revision, each with the id of its group.
+        self._waiting: Final[dict[Timestamp, list[tuple[GroupId, Change]]]] = {}
+        self._waiting_bytes = 0
+        self._unobserved: Timestamp = 0  # Changes up to this revision may be missing in `_waiting`.
         self._turn_is_due = False
-        for place, group in enumerate((self._ledger, *self._data)):
-            group.observers.append(partial(self._applied, place))
-            group.on_installed.append(self._installed)
-        self.advance()
+        for number in keyspace.groups:
+            groups[number].observers.append(partial(self._applied, number))
+            groups[number].on_installed.append(self._installed)
+        self._installed()
 
     def read_history(self, first: Timestamp, max_changes: int, max_bytes: int) -> HistoryPage | None:
         """The next changes from this revision on. None: this node does not have all of them yet, after a move."""
         if not self._has_all_ranges():
             return None
         query = ReadHistory(first, max_changes, max_bytes)
-        pages: list[HistoryPage] = [group.query(query) for group in self._data]
+        pages: list[HistoryPage] = [group.query(query) for group in self._data.values()]
         compacted = max([page.compact_revision for page in pages])
         if first < compacted:
             return HistoryPage([], first - 1, compacted)
@@ -93,21 +99,27 @@ class ChangeFeed:
 
     def previous_value(self, key: bytes, revision: Timestamp) -> KeyValue | None:
         """The key before this revision; None if it did not exist, or if that revision is compacted."""
-        query = ReadAt(Range(key), revision - 1)
-        found = next((each for group in self._data if isinstance(each := group.query(query), FoundAt)), None)
-        return found.kvs[0] if found is not None and found.kvs else None
+        # A former owner answers, too, but lacks the versions since the move.
+        owner = owner_of(self._ledger.query(ReadClock()).ranges, key, revision - 1)
+        found = self._data[owner].query(ReadAt(Range(key), revision - 1))
+        return found.kvs[0] if isinstance(found, FoundAt) and found.kvs else None
+
+    def _held_ranges(self) -> dict[GroupId, HeldRanges]:
+        return {number: group.query(ListHeldRanges()) for number, group in self._data.items()}
 
     def _has_all_ranges(self) -> bool:
-        """True if the replica of each range's owner has its versions."""
+        """True if the replicas of each range's owners have its versions."""
         snapshot: Snapshot = self._ledger.query(ReadClock())
-        held = {group.id: group.query(ListHeldRanges()).ranges for group in self._data}
-        starts = {group: [each.start for each in ranges] for group, ranges in held.items()}
+        held = self._held_ranges()
+        if any(each.floor < snapshot.forgotten for each in held.values()):
+            return False  # A replica lags so far behind that it may lack a move which the range map has forgotten.
+        starts = {group: [each.start for each in found.ranges] for group, found in held.items()}
         for owned in snapshot.ranges:
-            owner = owned.owners[-1][1]
-            first = bisect_right(starts[owner], owned.start) - 1
-            end = bisect_left(starts[owner], owned.end) if owned.end else len(starts[owner])
-            if any(each.holding not in READABLE for each in held[owner][first:end]):
-                return False
+            for _, owner in owned.owners:
+                first = bisect_right(starts[owner], owned.start) - 1
+                end = bisect_left(starts[owner], owned.end) if owned.end else len(starts[owner])
+                if any(each.holding not in READABLE for each in held[owner].ranges[first:end]):
+                    return False
         return True
 
     @staticmethod
@@ -116,64 +128,57 @@ class ChangeFeed:
         found = {(each.revision, each.key): each for page in pages for each in page.changes if each.revision <= upto}
         return sorted(found.values(), key=_revision)
 
-    def _applied(self, place: int, entry: Entry, outcome: Outcome) -> None:
+    def _applied(self, group: GroupId, entry: Entry, outcome: Outcome) -> None:
         for change in outcome.changes:
-            self._waiting[change.revision, change.key] = place, change
+            self._waiting.setdefault(change.revision, []).append((group, change))
+            self._waiting_bytes += memory_size(change)
+        if self._waiting_bytes > MAX_WAITING_BYTES:
+            self._forget_waiting()
         if not self._turn_is_due:
             self._turn_is_due = True
             self._clock.call_soon(self.advance)
 
     def _installed(self) -> None:
-        """Read the history, since the changes in a snapshot were not observed."""
-        self._reads_history = True
+        """Continue after changes that were not observed: those before the feed began, or those in a snapshot."""
+        self._forget_waiting()
         self.advance()
+
+    def _forget_waiting(self) -> None:
+        """Leave all changes that the groups have now to the history."""
+        self._waiting.clear()
+        self._waiting_bytes = 0
+        self._unobserved = max([self._unobserved, *[each.newest for each in self._held_ranges().values()]])
 
     def advance(self) -> None:
         """Publish the changes up to the last revision up to which all of them are known."""
         self._turn_is_due = False
-        complete = self._complete_revision()
-        if complete <= self.revision and not self._reads_history:
+        before, awaited, complete = self.revision, self._snapshot, self._complete_revision()
+        if awaited is not None and self._snapshot is None:  # The ledger may be further, and get no more entries.
+            complete = max(complete, self._complete_revision())
+        if complete <= before:
+            self._publish((), before)  # Watches that wait for a readable history try again.
             return
-        self.revision = max(self.revision, complete)
-        if self._reads_history or len(self._waiting) > MAX_WAITING_CHANGES:
-            self._read_waiting()
-            self._restart(self.revision)
-            return
-        ready = sorted([key for key in self._waiting if key[0] <= complete], key=self._order)
-        self._publish([self._with_previous(self._waiting.pop(key)[1]) for key in ready], complete)
-
-    def _order(self, key: tuple[Timestamp, bytes]) -> tuple[Timestamp, int]:
-        """The order of changes, which is the same on all members, and in the history."""
-        return key[0], self._waiting[key][0]
-
-    def _read_waiting(self) -> None:
-        """Read the waiting changes from the history. If they are too many, the next ones are read from there, too."""
-        query = ReadHistory(self.revision + 1, MAX_WAITING_CHANGES, 1 << 62)
-        self._waiting = {
-            (change.revision, change.key): (place, change)
-            for place, group in enumerate(self._data, start=1)
-            for change in group.query(query).changes
-        }
-        self._reads_history = len(self._waiting) > MAX_WAITING_CHANGES
-        if self._reads_history:
-            self._waiting.clear()
-
-    def _with_previous(self, change: Change) -> Change:
-        """The change with its previous value, which changes from the history lack."""
-        if change.old is None and (change.new is None or change.new.version > 1):
-            return replace(change, old=self.previous_value(change.key, change.revision))
-        return change
+        self.revision = complete
+        ready: list[Change] = []
+        for revision in sorted([revision for revision in self._waiting if revision <= complete]):
+            # This order is the same on all members, and in the history.
+            ready += [change for _, change in sorted(self._waiting.pop(revision), key=_group)]
+        self._waiting_bytes -= sum(map(memory_size, ready))
+        if before < self._unobserved:
+            self._restart(complete)
+        else:
+            self._publish(ready, complete)
 
     def _complete_revision(self) -> Timestamp:
         """The last revision up to which all changes are in the local replicas, as far as this node knows."""
         snapshot = self._snapshot or self._ledger.query(ReadClock())
-        is_missing = any(group.applied < snapshot.needed.get(group.id, 0) for group in self._data)
+        is_missing = any(group.applied < snapshot.needed.get(group.id, 0) for group in self._data.values())
         if is_missing or snapshot.permissions > self._permissions():
             self._snapshot = snapshot  # Wait for these entries: a newer snapshot would name later ones.
             return self.revision
         self._snapshot = None
         complete: Timestamp = snapshot.timestamp
-        for group in self._data:
+        for group in self._data.values():
             if not (holders := group.query(ListPrepared())):
                 continue
             for outcome in self._ledger.query(ReadOutcomes(holders)):

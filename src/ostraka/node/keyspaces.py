@@ -4,7 +4,9 @@ A row of the default group describes each keyspace. A member opens the groups of
 the row and made it durable, and again at each start. So if the log has records of a group, the table has its row. After
 the loss of a table, the log keeps the records until the row is back.
 
-The groups of a deleted keyspace end in the same way: as soon as the deletion is durable, and again at each start.
+A deletion first closes the keyspace's ledger. Otherwise members that lag in the default group would still serve it. A
+member forgets the keyspace as soon as it has applied the deletion. The groups end as soon as the deletion is durable,
+and again at each start.
 
 All groups get the members of the default group. Its members can change again only after that. Each group has a
 preferred leader, so that the members share the work.
@@ -20,18 +22,34 @@ from typing import Final, TypeVar
 import msgspec
 
 from ostraka.database.auth import AuthState
-from ostraka.database.commands import CreateKeyspace, DeleteKeyspace, Keyspace, ListDeletedGroups, ListKeyspaces, Range
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    CreateKeyspace,
+    DeleteClosedKeyspace,
+    DeleteKeyspace,
+    Done,
+    Keyspace,
+    ListDeletedGroups,
+    ListKeyspaces,
+    Range,
+    ReadFirstRevision,
+    ReadStatus,
+    decode_reply,
+    encode,
+)
+from ostraka.database.keyspaces import unknown
 from ostraka.database.users import ReadAuth
-from ostraka.errors import OstrakaError, Overloaded, Refused, StorageError
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
 from ostraka.model.machine import Machine, Outcome, Table
-from ostraka.model.requests import Entry, Members
-from ostraka.node.group import Group
+from ostraka.model.requests import Entry, Members, Request
+from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
 from ostraka.node.step_runner import StepRunner
 from ostraka.sharding.commands import (
     ABORTED,
+    CLOSED,
     Forgotten,
     FoundAt,
     KeyRange,
@@ -44,7 +62,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.coordinator import Gateway
 from ostraka.sharding.ledger import Ledger, LedgerShard
-from ostraka.sharding.permissions import require
+from ostraka.sharding.permissions import close, require
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.shard import Shard
@@ -74,11 +92,21 @@ _EPOCH: Final = 1  # The epoch of the first ranges.
 class OpenKeyspace:
     """A keyspace whose groups run on this node."""
 
-    def __init__(self, host: Host, keyspace: Keyspace, groups: Mapping[GroupId, Group], timeout: Duration) -> None:
+    def __init__(
+        self,
+        host: Host,
+        keyspace: Keyspace,
+        groups: Mapping[GroupId, Group],
+        timeout: Duration,
+        version: Callable[[], int] = lambda: COMMAND_VERSION,
+        first_revision: Timestamp = 0,
+    ) -> None:
+        """`timeout`: the time limit of a work. `version`: the cluster's command version."""
         self.keyspace: Final = keyspace
         self.groups: Final = groups
+        self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
         life = host.dice.getrandbits(62)
-        self.gateway: Final = Gateway(keyspace.ledger, keyspace.data, host.identity.member, life)
+        self.gateway: Final = Gateway(keyspace.ledger, keyspace.data, host.identity.member, life, version)
         self._runner: Final = StepRunner(host, groups, timeout)
         self._is_tidying = False
         self.is_deleted = False
@@ -89,9 +117,16 @@ class OpenKeyspace:
     def run(self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None]) -> None:
         """Run a work of the gateway. `done` gets its result or error, maybe before this call returns."""
         if self.is_deleted:
-            done(None, Refused(f"the keyspace {self.keyspace.name} was deleted"))
+            done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
         else:
             self._runner.run(work, done)
+
+    def end(self) -> None:
+        """End all works and streams, since the keyspace was deleted."""
+        self.is_deleted = True
+        self._runner.stop()
+        for tell in self.on_deleted:
+            tell()
 
     def read_now(self, snapshot: Snapshot, key: bytes, at: Timestamp = 0) -> FoundAt | None:
         """Read one key as `Gateway.read` does, if this node can answer at once. None: it can't.
@@ -117,6 +152,12 @@ class OpenKeyspace:
     def is_leader(self) -> bool:
         """True if this node leads the ledger, and does the keyspace's maintenance."""
         return self.groups[self.keyspace.ledger].role == "leader"
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the keyspace's deletion has begun, as far as this node knows."""
+        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
+        return snapshot.permissions == CLOSED
 
     @property
     def revision(self) -> Timestamp:
@@ -163,9 +204,10 @@ class Keyspaces:
         self._settings: Final = settings
         self._timeout: Final = timeout
         self._open: Final[dict[str, OpenKeyspace]] = {}
+        self._ended = self._deleted_groups()  # The groups of the keyspaces whose deletion is durable.
         for keyspace in self.known():
             self._open_keyspace(keyspace)
-        host.clock.call_soon(partial(self._end_groups, self._deleted_groups()))
+        host.clock.call_soon(partial(self._end_groups, self._ended))
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_rows)
         group.change_refusal = self._change_refusal
@@ -187,6 +229,27 @@ class Keyspaces:
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the keyspaces' data."""
         return sum(group.live_size() for keyspace in self.open() for group in keyspace.groups.values())
+
+    def delete(self, keyspace: OpenKeyspace, done: OperationDone) -> None:
+        """Close a keyspace, and delete it. This needs command version 12.
+
+        If only the first step succeeds, the leader of the keyspace's ledger does the second one later.
+        """
+        known = keyspace.keyspace
+
+        def closed(revision: Timestamp | None, error: OstrakaError | None) -> None:
+            if keyspace.is_deleted:
+                done(None)
+            elif revision is None:
+                done(error)
+            else:
+                self._group.propose(Request(encode(DeleteClosedKeyspace(known.name, known.number, revision))), deleted)
+
+        def deleted(reply: bytes | None, error: OstrakaError | None) -> None:
+            is_deleted = reply is not None and decode_reply(reply) in (Done(), unknown(known.name))
+            done(None if is_deleted else OutcomeUnknown("the keyspace is closed, and will be deleted later"))
+
+        keyspace.run(close(known.ledger), closed)
 
     def end_old_permissions(self, done: Callable[[], None]) -> None:
         """Call `done` once no keyspace accepts permissions that are older than this node's users and roles.
@@ -222,7 +285,8 @@ class Keyspaces:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
-            if isinstance(notice, CreateKeyspace | DeleteKeyspace):
+            if isinstance(notice, CreateKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
+                self._forget_deleted()  # At once: the next call may be meant for a new keyspace with the same name.
                 self._host.clock.call_soon(self._follow_rows)
         if outcome.members_changed:
             self._host.clock.call_soon(self._follow_default_group)
@@ -231,21 +295,28 @@ class Keyspaces:
         """Open the keyspaces that are in the state, and end the deleted ones, once the rows that say so are durable."""
         if self._host.stopped:
             return
-        known = self.known()
-        if {each.number for each in known} != {each.keyspace.number for each in self._open.values()}:
-            self._host.attempt(partial(self._host.flush, partial(self._follow, known, self._deleted_groups())))
+        self._forget_deleted()
+        known, deleted = self.known(), self._deleted_groups()
+        if len(known) != len(self._open) or deleted != self._ended:
+            self._host.attempt(partial(self._host.flush, partial(self._follow, known, deleted)))
 
-    def _follow(self, known: Sequence[Keyspace], deleted: Sequence[GroupId]) -> None:
-        numbers = {each.number for each in known}
+    def _forget_deleted(self) -> None:
+        numbers = {each.number for each in self.known()}
         for keyspace in [each for each in self._open.values() if each.keyspace.number not in numbers]:
             del self._open[keyspace.keyspace.name]
-            keyspace.is_deleted = True
-            for tell in keyspace.on_deleted:
-                tell()
+            keyspace.end()
+
+    def _follow(self, known: Sequence[Keyspace], deleted: Sequence[GroupId]) -> None:
+        self._ended = deleted
         self._end_groups(deleted)
-        for each in known:
-            self._open_keyspace(each)
-        self._follow_rows()  # The state may have changed again during the flush.
+        for each in self.known():  # The state may have changed again during the flush.
+            if each in known:
+                self._open_keyspace(each)
+        self._follow_rows()
+
+    def _version(self) -> int:
+        version: int = self._group.query(ReadStatus()).cluster_version
+        return version
 
     def _deleted_groups(self) -> Sequence[GroupId]:
         found: tuple[GroupId, ...] = self._group.query(ListDeletedGroups())
@@ -267,11 +338,11 @@ class Keyspaces:
     def _open_keyspace(self, keyspace: Keyspace) -> None:
         if keyspace.name in self._open:
             return
-        groups = {}
-        for group, machine in machines(keyspace).items():
+        groups, first = {}, self._group.query(ReadFirstRevision(keyspace.name))
+        for group, machine in machines(keyspace, first).items():
             settings = self._group_settings(keyspace, group)
             groups[group] = self._host.open_group(group, self._consensus, machine, Members(keyspace.voters), settings)
-        self._open[keyspace.name] = OpenKeyspace(self._host, keyspace, groups, self._timeout)
+        self._open[keyspace.name] = OpenKeyspace(self._host, keyspace, groups, self._timeout, self._version, first)
 
     def _group_settings(self, keyspace: Keyspace, group: GroupId) -> Settings:
         """The settings of a keyspace's group."""
@@ -303,8 +374,11 @@ class Keyspaces:
         self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
         self._follow_default_group()
         auth = self._group.query(ReadAuth())
-        for keyspace in self._open.values():
-            keyspace.tidy(auth)
+        for keyspace in self.open():
+            if not keyspace.is_closed:
+                keyspace.tidy(auth)
+            elif keyspace.is_leader:
+                self.delete(keyspace, _ignore)
 
     def _follow_default_group(self) -> None:
         """Choose the preferred leaders again, and give all groups the present members."""
@@ -361,17 +435,17 @@ def _ignore(error: OstrakaError | None) -> None:
     """Ignore the result of a change: the next round of maintenance repeats it if necessary."""
 
 
-def machines(keyspace: Keyspace) -> dict[GroupId, Callable[[Table], Machine]]:
+def machines(keyspace: Keyspace, first_revision: Timestamp = 0) -> dict[GroupId, Callable[[Table], Machine]]:
     """The state machines of the keyspace's groups, with its first ranges."""
     data = keyspace.data
     starts = (b"", *keyspace.splits)
     ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
     owners = [data[place % len(data)] for place in range(len(ranges))]
     owned = [OwnedRange(*keys, _EPOCH, ((0, owner),)) for keys, owner in zip(ranges, owners, strict=True)]
-    ledger = partial(Ledger, groups=data, ranges=owned)
+    ledger = partial(Ledger, groups=data, ranges=owned, clock=first_revision or 1)
     found: dict[GroupId, Callable[[Table], Machine]] = {keyspace.ledger: ledger}
     for group in data:
         held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
-        shard = partial(Shard, group=group, ranges=held)
+        shard = partial(Shard, group=group, ranges=held, compacted=first_revision)
         found[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard
     return found

@@ -51,6 +51,7 @@ class StepRunner:
         self._timeout: Final = timeout
         self._running: Final[dict[_Run, Instant]] = {}  # The time limit of each work, the earliest first.
         self._alarm_is_set = False
+        self.is_stopped = False
         self._releases: Final[dict[GroupId, _Releases]] = {}
 
     def run(self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None]) -> None:
@@ -60,6 +61,12 @@ class StepRunner:
         if not self._alarm_is_set:
             self._set_alarm()
         run.resume(None)
+
+    def stop(self) -> None:
+        """Let all works time out, also those that they start, since the groups are about to end."""
+        self.is_stopped = True
+        for run in list(self._running):
+            run.time_out()
 
     def ended(self, run: _Run) -> None:
         """Forget a work that has ended."""
@@ -109,7 +116,7 @@ class _Run:
         self._work = work
         self._done = done
         self._turn = 0  # The number of the present step; `_ENDED` after the last one. Late results are ignored.
-        self._timed_out = False
+        self._timed_out = runner.is_stopped
         self._children: list[_Run] = []  # The works of the present `Together`.
 
     def resume(self, result: Any) -> None:

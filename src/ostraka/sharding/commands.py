@@ -43,6 +43,9 @@ ABORTED: Final[Timestamp] = 0
 UNDECIDED_REVISION: Final = (1 << 62) - 1
 """The revision in replies to an `Execute`, until the ledger has assigned the true one. See `with_revision`."""
 
+CLOSED: Final = 1 << 62
+"""The version of users and roles that the ledger requires once its keyspace is being deleted. No member has it."""
+
 
 class TxnId(NamedTuple):
     """The id of one attempt of a transaction. Ids sort by their start, so the older transaction comes first."""
@@ -78,7 +81,8 @@ class Write(NamedTuple):
 class Decide(Command, frozen=True, tag=1):
     """Commit a transaction that is prepared in all its groups, and assign its timestamp.
 
-    Reply: `Outcome`; `Forgotten` if it is too old; `ExecutedBefore` if another attempt has committed this request.
+    Reply: `Outcome`; `Forgotten` if it is too old, or after `AbortRequest`; `ExecutedBefore` if another attempt has
+    committed this request.
     """
 
     txn: TxnId
@@ -91,6 +95,13 @@ class Abort(Command, frozen=True, tag=2):
     """Abort a transaction, unless it has an outcome. Any node may propose this. Reply: `Outcome` or `Forgotten`."""
 
     txn: TxnId
+
+
+class AbortRequest(Command, frozen=True, tag=12):
+    """Commit no more attempts of a client's request that have this start. Reply: `Done`. Since command version 12."""
+
+    request: bytes
+    start: Timestamp
 
 
 class Sweep(Command, frozen=True, tag=3):
@@ -526,6 +537,7 @@ class HeldRanges(msgspec.Struct, frozen=True, gc=False):
     floor: Timestamp
     compacted: Timestamp
     is_sweeping: bool = False  # True while compacted versions are being removed.
+    newest: Timestamp = 0  # The group has written no later version, also none that it has removed since.
 
 
 class ListPrepared(msgspec.Struct, frozen=True, gc=False):
@@ -543,7 +555,8 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = Split | Merge | BeginMove | EndMove
-_LedgerCommand = Decide | PrepareAndDecide | Abort | Sweep | Floored | _RangeCommand | _PermissionCommand
+_DecisionCommand = Decide | PrepareAndDecide | Abort | AbortRequest
+_LedgerCommand = _DecisionCommand | Sweep | Floored | _RangeCommand | _PermissionCommand
 _DataCommand = Prepare | Execute | Reserve | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _LedgerReply = Outcome | Forgotten | ExecutedBefore | Swept | RangeChanged
 _DataReply = Prepared | Executed | Reserved | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded

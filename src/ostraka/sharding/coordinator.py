@@ -10,11 +10,12 @@ A coordinator has no state that other nodes need. If it crashes, they complete o
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 from ostraka.database.commands import (
+    COMMAND_VERSION,
     CompactDone,
     DeleteRange,
     Failure,
@@ -26,7 +27,7 @@ from ostraka.database.commands import (
     Response,
     Txn,
 )
-from ostraka.database.error_messages import FUTURE_REVISION
+from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.txn import is_read_only
 from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown, Refused, TimedOut
 from ostraka.model.ids import GroupId, Index, NodeId
@@ -37,6 +38,7 @@ from ostraka.sharding.commands import (
     ABORTED,
     RESERVER,
     Abort,
+    AbortRequest,
     BeginMove,
     Busy,
     Changed,
@@ -77,6 +79,8 @@ from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Togeth
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
 
+ABORT_REQUEST_VERSION: Final = 12  # The first command version with `AbortRequest`.
+
 
 class Committed(NamedTuple):
     """The result of an interactive transaction."""
@@ -87,8 +91,16 @@ class Committed(NamedTuple):
 class Gateway:
     """Runs the requests that one node has received for a sharded keyspace. Its functions are works: see `steps`."""
 
-    def __init__(self, ledger: GroupId, data: Sequence[GroupId], node: NodeId, life: int) -> None:
-        """`life`: a new random number at each start of the node."""
+    def __init__(
+        self,
+        ledger: GroupId,
+        data: Sequence[GroupId],
+        node: NodeId,
+        life: int,
+        version: Callable[[], int] = lambda: COMMAND_VERSION,
+    ) -> None:
+        """`life`: a new random number at each start of the node. `version`: the cluster's command version."""
+        self._version: Final = version
         self.ledger: Final = ledger
         self.data: Final = tuple(data)
         self._node: Final = node
@@ -195,19 +207,45 @@ class Gateway:
         `is_reserved`: the transaction has a reservation. Other transactions wait for its end, so it must not queue
         behind them: see `reservations`.
 
-        Raises Conflict if a range has changed, and OutcomeUnknown if the transaction may have been executed. Other
-        errors say that this call has not executed it; earlier calls with the same id may have.
+        Raises Conflict if no call with this id and start has executed the transaction, and none ever will. Raises
+        OutcomeUnknown if it may have been executed. Other errors say that this call has not executed it; earlier calls
+        with the same id may have.
         """
         snapshot = yield from snapshot_since(self.ledger, start)
         if start > snapshot.timestamp:
             raise FutureRevision(f"no transaction can have begun at revision {start}: it does not exist yet")
-        start = start or snapshot.timestamp
+        listed = tuple(writes)
+        while True:
+            try:
+                return (yield from self._commit_at(snapshot, start, reads, listed, request, first_start, is_reserved))
+            except Conflict as conflict:
+                # Without reads, each call chooses its own start. So an earlier call may still commit at another one.
+                if start:
+                    raise conflict
+            snapshot = yield from fresh_snapshot(self.ledger)
+
+    def _commit_at(
+        self,
+        snapshot: Snapshot,
+        read_at: Timestamp,
+        reads: Iterable[KeyRange],
+        writes: Sequence[Write | DeleteRange],
+        request: bytes,
+        first_start: Timestamp,
+        is_reserved: bool,
+    ) -> Work[Committed]:
+        """Commit a transaction that began at `read_at`; 0: at the snapshot's timestamp. See `commit`."""
+        start = read_at or snapshot.timestamp
+        first_start = first_start or start
         locked = dict.fromkeys(reads)
         values = yield from self._last_writes(snapshot, start, writes, locked)
-        if not values:
+        if values == COMPACTED:
+            return (yield from self._earlier_result(request, start, first_start, TooLate()))
+        if isinstance(values, Failure):
+            raise Refused(f"{values.message}: the transaction was not executed")
+        if not values and (read_at or not writes):  # A range that is empty in an old snapshot may have keys by now.
             return Committed(start)  # All that it has read is from one snapshot.
         changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
-        first_start = first_start or start
         entered: list[bytes] = []
         timestamp: Timestamp = 0
         try:
@@ -217,13 +255,13 @@ class Gateway:
                 entered.append(key)
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self.ledger)
-                    return (yield from self._earlier_result(request, first_start, Changed(range_of(key))))
+                    return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
             done = yield from self._commit(snapshot, start, locked, changes, request, first_start)
             timestamp = done.timestamp
             return done
         finally:
             for key in entered:
-                self._queues.leave(key, timestamp)
+                self._queues.leave(key, 0 if values[key] is None else timestamp)  # A deletion may change nothing.
 
     def _commit(
         self,
@@ -254,7 +292,7 @@ class Gateway:
             if isinstance(reply, Failure):
                 raise Refused(f"{reply.message}: the transaction was not executed")
             if not isinstance(reply, NotMine | Outcome):
-                return (yield from self._earlier_result(request, first_start, reply))
+                return (yield from self._earlier_result(request, start, first_start, reply))
 
     def _last_writes(
         self,
@@ -262,7 +300,7 @@ class Gateway:
         start: Timestamp,
         writes: Iterable[Write | DeleteRange],
         locked: dict[KeyRange, None],
-    ) -> Work[dict[bytes, bytes | None]]:
+    ) -> Work[dict[bytes, bytes | None] | Failure]:
         """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`."""
         values: dict[bytes, bytes | None] = {}
         for write in writes:
@@ -274,18 +312,24 @@ class Gateway:
                 self.ledger, snapshot, Range(write.key, write.range_end, keys_only=True), start
             )
             if isinstance(found, Failure):
-                raise Refused(f"{found.message}: the transaction was not executed")
+                return found
             locked[deleted] = None
             for key in [key for key in values if key >= deleted.start and (not deleted.end or key < deleted.end)]:
                 values[key] = None
             values.update((pair.key, None) for pair in found.kvs)
         return values
 
-    def _earlier_result(self, request: bytes, first_start: Timestamp, reply: Reply | None) -> Work[Committed]:
+    def _earlier_result(
+        self, request: bytes, start: Timestamp, first_start: Timestamp, reply: Reply | None
+    ) -> Work[Committed]:
         """The result of a request that this call can't execute: an earlier call may have executed it.
 
-        No earlier call can execute it later: the data that it has read has changed, or it began before the safe point.
+        After the change of a single key, no earlier call can execute it later. Other refusals may not hold for an
+        attempt that has its locks already, or that goes to a key's next owner. So the ledger aborts these attempts.
         """
+        is_final = isinstance(reply, Changed) and reply.range == range_of(reply.range.start)
+        if request and not is_final and self._version() >= ABORT_REQUEST_VERSION:
+            yield from propose(self.ledger, AbortRequest(request, start))
         found = (yield Ask(self.ledger, ReadRequest(request, first_start))) if request else None
         if isinstance(found, ExecutedBefore):
             return Committed(found.timestamp)
@@ -295,8 +339,8 @@ class Gateway:
                 "outcome; read the data to find out"
             )
         if isinstance(reply, Changed):
-            start, end = reply.range
-            what = f"the key {start[:64]!r}" if end == start + b"\0" else f"a key from {start[:64]!r} on"
+            key = reply.range.start[:64]
+            what = f"the key {key!r}" if is_final else f"a key from {key!r} on"
             raise Conflict(
                 f"{what} was changed after this transaction had read it; the transaction was not executed: run it again"
             )
@@ -468,12 +512,14 @@ class Gateway:
         while isinstance(reply, Busy) and not (command.decide.prepared and age > (reply.first_start, reply.holder)):
             try:
                 yield from wait_for_holder(self.ledger, self.ledger, reply, age)
-            except TimedOut as error:
-                raise NotExecuted(str(error)) if is_sure else error from None
+            except NotExecuted as error:
+                raise (NotExecuted if is_sure else TimedOut)(str(error)) from None
             try:
-                reply = yield Propose(self.ledger, command)
+                if is_sure:
+                    reply = yield Propose(self.ledger, command)
             except OutcomeUnknown:
                 is_sure = False
+            if not is_sure:  # A refusal of this proposal says nothing about the earlier one.
                 reply = yield from propose(self.ledger, command, persistent=True)
         if isinstance(reply, Busy | NotMine):  # A late repetition of the command must not commit it.
             outcome = yield from propose(self.ledger, Abort(txn), persistent=True)

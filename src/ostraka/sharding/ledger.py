@@ -9,6 +9,7 @@ Rows, by their first byte:
     t txn                 the outcome of a transaction: its commit timestamp, or ABORTED
     q request             a client's request that was executed, as (commit timestamp, start of its first attempt)
     f timestamp, request  the same requests by the start of their first attempt, so that the oldest are found
+    r timestamp, request  a request whose attempts with this start are aborted
     g group               `DataGroup`
     o key                 the `OwnedRange` that begins with this key
 """
@@ -29,6 +30,7 @@ from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
     ABORTED,
     Abort,
+    AbortRequest,
     BeginMove,
     Decide,
     DecideIfPermitted,
@@ -97,13 +99,17 @@ _decode_request: Final = msgspec.msgpack.Decoder(tuple[Timestamp, Timestamp]).de
 class Ledger(GroupMachine):
     """The state machine of a ledger."""
 
-    def __init__(self, table: Table, groups: Sequence[GroupId], ranges: Sequence[OwnedRange]) -> None:
-        """Load the state from this table. `groups`, `ranges`: the data groups and the range map of an empty table."""
+    def __init__(
+        self, table: Table, groups: Sequence[GroupId], ranges: Sequence[OwnedRange], clock: Timestamp = 1
+    ) -> None:
+        """Load the state from this table. The other arguments: data groups, range map and clock of an empty table."""
+        self._first_clock: Final = clock
         self._first_groups: Final = groups
         self._first_ranges: Final = ranges
         self.commands = {
             Decide: self._decide,
             Abort: self._abort,
+            AbortRequest: self._abort_request,
             Sweep: self._sweep,
             Floored: self._floored,
             Split: self._split,
@@ -118,7 +124,7 @@ class Ledger(GroupMachine):
     def _load(self) -> None:
         table = self._table
         row, minutes, permissions = table.get(b"z"), table.get(b"zm"), table.get(b"zp")
-        self._state = LedgerState() if row is None else _decode_state(row)
+        self._state = LedgerState(self._first_clock) if row is None else _decode_state(row)
         self._saved_state = row
         self._permissions = 0 if permissions is None else _decode_version(permissions)
         self._minutes = [] if minutes is None else _decode_minutes(minutes)
@@ -130,10 +136,12 @@ class Ledger(GroupMachine):
         self._ranges = RangeMap(table, OwnedRange, self._first_ranges)
         self._snapshot: Snapshot | None = None  # The answer to `ReadClock`, once it was asked after an entry.
         self._outcomes, self._requests = AgingRows(table, b"t"), AgingRows(table, b"f")
+        self._aborted_requests = AgingRows(table, b"r")
 
     def _save(self) -> None:
         self._snapshot = None
         self._outcomes.delete_before(self._state.forgotten)
+        self._aborted_requests.delete_before(self._state.forgotten)
         for key in self._requests.delete_before(self._state.expired):
             self._table.delete(b"q" + key[8:])
         for group in sorted(self._changed_groups):
@@ -195,6 +203,8 @@ class Ledger(GroupMachine):
             return AUTH_OLD_REVISION
         if known or (request and command.first_start < self._state.expired):
             return Forgotten()
+        if request and self._aborted_requests.get(encode_timestamp(command.txn.start) + request) is not None:
+            return Forgotten()
         if any(group not in self._groups for group, _ in command.prepared):
             return UNKNOWN_GROUP
         return None
@@ -223,6 +233,11 @@ class Ledger(GroupMachine):
             found = Outcome(ABORTED)
             self._outcomes.add(encode_txn(command.txn), encode(ABORTED))
         return found
+
+    def _abort_request(self, command: AbortRequest) -> Reply:
+        if command.start >= self._state.forgotten:  # Older attempts are refused in any case.
+            self._aborted_requests.add(encode_timestamp(command.start) + command.request, b"")
+        return Done()
 
     def _outcome(self, txn: TxnId) -> Outcome | Forgotten | None:
         """The outcome of a transaction; None if it is undecided."""

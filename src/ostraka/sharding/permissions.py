@@ -17,10 +17,11 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from ostraka.database.commands import Reply
-from ostraka.errors import Conflict, NotExecuted, OstrakaError, Refused
+from ostraka.errors import Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused, TimedOut
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     ABORTED,
+    CLOSED,
     Decide,
     DecideIfPermitted,
     ExecutedBefore,
@@ -49,6 +50,16 @@ def require(ledger: GroupId, version: int) -> Work[None]:
     snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
     if snapshot.permissions < version:
         yield from propose(ledger, RequirePermissions(version), persistent=True)
+
+
+def close(ledger: GroupId) -> Work[Timestamp]:
+    """Refuse all requests for ever, before the keyspace is deleted. Returns its revision."""
+    try:
+        yield from require(ledger, CLOSED)
+    except TimedOut:
+        raise OutcomeUnknown("the keyspace's ledger did not answer in time") from None
+    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    return snapshot.timestamp
 
 
 def check(ledger: GroupId, version: int) -> Work[None]:

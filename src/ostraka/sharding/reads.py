@@ -14,9 +14,11 @@ from msgspec.structs import replace
 from ostraka.database import error_messages
 from ostraka.database.commands import Code, Failure, KeyValue, Range, RangeDone
 from ostraka.database.mvcc import OPEN_END, is_limited_before_sorting, range_error, sorted_and_limited
+from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, Duration, GroupId
 from ostraka.sharding.commands import (
     ABORTED,
+    CLOSED,
     Forgotten,
     FoundAt,
     KeyRange,
@@ -54,9 +56,14 @@ RANGE_TOO_LARGE: Final = Failure(
 
 
 def fresh_snapshot(ledger: GroupId) -> Work[Snapshot]:
-    """The newest snapshot. It includes all transactions whose clients had an answer before this call."""
+    """The newest snapshot. It includes all transactions whose clients had an answer before this call.
+
+    Raises NotExecuted if the ledger is closed, because another keyspace may have the name by now.
+    """
     yield ReadIndex(ledger)
     snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    if snapshot.permissions == CLOSED:
+        raise NotExecuted("the keyspace is being deleted")
     return snapshot
 
 

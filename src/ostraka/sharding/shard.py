@@ -115,8 +115,11 @@ _decode_state: Final[Callable[[bytes], ShardState]] = msgspec.msgpack.Decoder(Sh
 class Shard(GroupMachine):
     """The state machine of a data group."""
 
-    def __init__(self, table: Table, group: GroupId, ranges: Sequence[tuple[KeyRange, int]]) -> None:
-        """Load the state from this table. `ranges`: the ranges of an empty table, with their epochs."""
+    def __init__(
+        self, table: Table, group: GroupId, ranges: Sequence[tuple[KeyRange, int]], compacted: Timestamp = 0
+    ) -> None:
+        """Load the state from this table. `ranges` with their epochs, `compacted`: those of an empty table."""
+        self._first_compacted: Final = compacted
         self.group: Final = group
         self._first_ranges: Final = ranges
         self.commands = {
@@ -137,7 +140,7 @@ class Shard(GroupMachine):
     def _load(self) -> None:
         table = self._table
         row = table.get(b"z")
-        self._state = ShardState() if row is None else _decode_state(row)
+        self._state = ShardState(self._first_compacted, self._first_compacted) if row is None else _decode_state(row)
         self._saved_state = row
         self._holdings = Holdings(table, self._first_ranges if row is None else ())
         self._locks = Locks(table)
@@ -163,7 +166,8 @@ class Shard(GroupMachine):
                 return read_versions(self._table, query)
             case ListHeldRanges():
                 is_sweeping = state.sweep_from is not None and not self._holdings.are_copied
-                return HeldRanges(self._holdings.all(), state.floor, state.compacted, is_sweeping)
+                newest = max(self._newest, state.floor)  # Only versions below the floor are ever removed.
+                return HeldRanges(self._holdings.all(), state.floor, state.compacted, is_sweeping, newest)
             case Prepare():
                 return self._prepare_refusal(query)
             case HasLocks():

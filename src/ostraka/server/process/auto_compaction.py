@@ -87,7 +87,10 @@ class AutoCompaction:
             self._propose(Sweep())
 
     def _compact_keyspaces(self, status: DatabaseStatus, now: Instant) -> None:
-        for keyspace in self._member.keyspaces.open() if self._member.keyspaces is not None else ():
+        keyspaces = self._member.keyspaces.open() if self._member.keyspaces is not None else []
+        for deleted in self._of_keyspaces.keys() - {each.keyspace.ledger for each in keyspaces}:
+            del self._of_keyspaces[deleted]
+        for keyspace in keyspaces:
             known = self._of_keyspaces.setdefault(keyspace.keyspace.ledger, Revisions(self._retention))
             revision = known.compactable(keyspace.revision, now)
             if keyspace.is_leader and revision > keyspace.compaction()[0] and self._needed(status):

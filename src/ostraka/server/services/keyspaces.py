@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
+from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import (
     CreateKeyspace,
     DatabaseStatus,
@@ -20,8 +21,8 @@ from ostraka.database.commands import (
     ReadStatus,
     encode,
 )
-from ostraka.database.error_messages import NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
-from ostraka.errors import Refused
+from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
+from ostraka.errors import OstrakaError, Refused
 from ostraka.model.requests import Request
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.services.calls import (
@@ -33,7 +34,7 @@ from ostraka.server.services.calls import (
     refuse,
     when_available,
 )
-from ostraka.server.services.keyspace_calls import ShardedCall, find_keyspace
+from ostraka.server.services.keyspace_calls import OPENING, OPENING_CHECK_INTERVAL, ShardedCall, find_keyspace
 from ostraka.server.services.member import Member
 from ostraka.sharding.commands import BeginMove, ListPrepared, Merge, RangeChanged, Snapshot, Split
 from ostraka.sharding.coordinator import Gateway
@@ -53,6 +54,7 @@ PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
 
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
 KEYSPACES_VERSION: Final = 3  # The first command version with `CreateKeyspace`.
+CLOSING_VERSION: Final = 12  # The first command version in which a keyspace is closed before its deletion.
 DEFAULT_DATA_GROUPS: Final = 2  # Number of data groups of a new keyspace, if the request has none.
 MAX_LISTED: Final = 100  # Maximum number of transactions in the description of a group.
 NOT_SHARDED: Final[Refusal] = (
@@ -113,8 +115,7 @@ class Keyspaces:
         if self.member.group.certified:
             refuse(call, self._delete, refusal_of(NO_KEYSPACES_WITH_PBFT))
         elif self.member.access.state.covers_keyspaces:
-            command = DeleteKeyspace(ask.name)
-            self.member.group.propose(Request(encode(command)), _Delete(self.member, self._delete, call).answered)
+            self.member.group.read_index(partial(_Delete(self.member, self._delete, call).begin, ask.name))
         else:
             refuse(call, self._delete, refusal_of(NO_KEYSPACE_CHANGES_YET))
 
@@ -152,6 +153,30 @@ class _Create(PendingCall):
 
 class _Delete(PendingCall):
     __slots__ = ()
+
+    def begin(self, name: str, error: OstrakaError | None) -> None:
+        """Delete the keyspace that has this name after a read index."""
+        member = self.member
+        if self not in member.pending_calls:
+            return  # The call was refused after its timeout.
+        status: DatabaseStatus | None = member.query(ReadStatus())
+        keyspace = find_keyspace(member, name) if error is None else member.refusal(error)
+        if status is not None and status.cluster_version < CLOSING_VERSION:
+            member.group.propose(Request(encode(DeleteKeyspace(name))), self.answered)
+        elif status is not None and any(kind == AlarmKind.CORRUPT for kind, _ in status.alarms):
+            self.answered(encode(CORRUPT), None)  # It could be closed, but not deleted.
+        elif keyspace == OPENING and error is None:
+            clock = member.host.clock
+            clock.call_at(clock.now() + OPENING_CHECK_INTERVAL, partial(self.begin, name, None))
+        elif isinstance(keyspace, tuple):
+            self.ended()
+            self.refuse(keyspace)
+        else:
+            assert member.keyspaces is not None, "it has this keyspace"
+            member.keyspaces.delete(keyspace, self._deleted)
+
+    def _deleted(self, error: OstrakaError | None) -> None:
+        self.answered(encode(Done()) if error is None else None, error)
 
     def replied(self, done: Done | Failure) -> None:
         if isinstance(done, Failure):

@@ -84,10 +84,13 @@ class ShardedWatch(Watch):
 
     def read_history(self, first: int) -> HistoryPage | None:
         try:
-            return self._feed.read_history(first, self.limits.history_changes, self.limits.batch_bytes)
+            page = self._feed.read_history(first, self.limits.history_changes, self.limits.batch_bytes)
         except StorageError as failure:
             self.member.host.fail(failure)
             return None
+        if first == 1 and page is not None and page.compact_revision == self._keyspace.first_revision:
+            return HistoryPage([], page.compact_revision - 1, -1)  # It wants the whole history, which begins there.
+        return page
 
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
         return self._feed.previous_value(key, revision)

@@ -50,6 +50,10 @@ INVALID_REVISION: Final[Refusal] = (
     "ostraka: revisions and reservations can't be negative, and a transaction that has read needs the revision of its "
     "first read; nothing was done",
 )
+EARLIER_KEYSPACE: Final[Refusal] = (
+    Status.NOT_FOUND,
+    "ostraka: the transaction has read from a deleted keyspace of this name: run it again; nothing was done",
+)
 
 NO_REQUEST: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -110,7 +114,7 @@ class Transactions:
         else:
             self._tally.started += 1
             refusal = self.member.admission_refusal(call)
-        refusal = refusal or self._refusal(ask, message)
+        refusal = refusal or self._refusal(keyspace, ask, message)
         if refusal is not None:
             refuse(call, self._tally, refusal)
             return
@@ -164,13 +168,15 @@ class Transactions:
         )
         return self.member.access.command_refusal(call, Txn((), operations), keyspace.keyspace.name)
 
-    def _refusal(self, ask: CommitFields, message: bytes) -> Refusal | None:
+    def _refusal(self, keyspace: OpenKeyspace, ask: CommitFields, message: bytes) -> Refusal | None:
         """The reason to refuse this commit, or None."""
         refusal = self._request_refusal(ask, message, ask.reads, ask.writes)
         if refusal is not None:
             return refusal
         if min(ask.revision, ask.reservation) < 0 or (ask.reads and not ask.revision):
             return INVALID_REVISION
+        if 0 < ask.revision < keyspace.first_revision:
+            return EARLIER_KEYSPACE
         if self.member.full_members and any(isinstance(each, Write) and each.value is not None for each in ask.writes):
             return NO_SPACE
         return None

@@ -15,6 +15,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
 from ostraka.api import etcd
 from ostraka.errors import Refused
+from ostraka.text import decode_text
 
 FORMAT: Final = 1
 SUFFIX: Final = ".jsonl"
@@ -34,7 +35,8 @@ def lines(bucket: Any, pairs: Iterable[Any]) -> Iterator[bytes]:
 def read(path: Path) -> tuple[Any, list[Any]]:
     """The saved bucket's settings, and all its pairs. Raises Refused for an incomplete or damaged file, and OSError."""
     try:
-        first, *rest, last = [json.loads(line) for line in path.read_text().splitlines()]
+        text = decode_text(path.read_bytes(), "strict")
+        first, *rest, last = [json.loads(line) for line in text.split("\n") if line.strip()]
         if first["ostraka_bucket_backup"] > FORMAT:
             raise Refused(
                 f"{path} was saved by a newer version of Ostraka: restore it with that version; nothing was written"

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import ast
 import bz2
-import codecs
 import gzip
 import json
 import lzma
@@ -16,6 +15,8 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, Final
 
+from ostraka.text import decode_text
+
 
 class DocumentError(ValueError):
     """A file that can't be read. The message has the line and the reason."""
@@ -23,12 +24,6 @@ class DocumentError(ValueError):
 
 _DECOMPRESSORS: Final = {b"\x1f\x8b": gzip.decompress, b"BZh": bz2.decompress, b"\xfd7zXZ\x00": lzma.decompress}
 _UNSUPPORTED: Final = {b"PK\x03\x04": "ZIP", b"\x28\xb5\x2f\xfd": "Zstandard"}
-_BYTE_ORDER_MARKS: Final = {  # UTF-32 comes first, because its mark starts with that of UTF-16.
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
 
 
 def text_of(data: bytes) -> str:
@@ -43,18 +38,11 @@ def text_of(data: bytes) -> str:
     for mark, name in _UNSUPPORTED.items():
         if data.startswith(mark):
             raise DocumentError(f"this is compressed as {name}: unpack it first")
-    encoding = next((name for mark, name in _BYTE_ORDER_MARKS.items() if data.startswith(mark)), "utf-8")
-    # Without a mark, UTF-16 is recognized by the first character, which is ASCII in every history.
-    if encoding == "utf-8" and b"\x00" in data[:2] and max(data[:2]) < 128:
-        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
     try:
-        text = data.decode(encoding)
+        return decode_text(data, "strict")  # A guess could make two different values equal.
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise DocumentError(f"line {line}: this is no text ({error}): save it as UTF-8") from error
-    if "\r" in text:
-        text = text.replace("\r\n", "\n").replace("\r", "\n")
-    return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # Concatenated files also have marks inside.
 
 
 def line_at(text: str, place: int) -> int:

@@ -103,7 +103,7 @@ class Operation(msgspec.Struct, frozen=True):
         result = {Type.FAIL: " → refused", Type.INFO: " → unknown"}.get(self.type, "")
         if self.type is Type.OK and (self.result not in (None, self.argument) or self.argument is None):
             result = f" → {brief(self.result)}"
-        return f"{self.process}: {self.f}{argument}{result}  [{self.called}…{end}]"
+        return f"{show(self.process)}: {show(self.f)}{argument}{result}  [{self.called}…{end}]"
 
 
 class HistoryError(ValueError):

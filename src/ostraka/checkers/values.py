@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Any, Final
 
+from ostraka.text import printable
+
 Value = Hashable
 """An immutable value: None, a number, `Boolean`, string, bytes, tuple, frozenset or `FrozenMap`."""
 
@@ -111,7 +113,7 @@ def show(value: Value) -> str:
         case None:
             return "nil"
         case str():
-            return value.encode("utf-8", "backslashreplace").decode()  # An unpaired surrogate can't be printed.
+            return printable(value).encode("utf-8", "backslashreplace").decode()  # Also escapes a lone surrogate.
         case bytes():
             return repr(value)[1:]
         case FrozenMap():

@@ -8,14 +8,13 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.cli.connection import ask_password, open_client
-from ostraka.cli.printing import Cell, as_dict, print_as
+from ostraka.cli.printing import INDENT, Cell, as_dict, print_as
 from ostraka.cli.request import (
     DONE,
     Subcommand,
@@ -24,6 +23,7 @@ from ostraka.cli.request import (
     call_when_ready,
     command_parser,
     print_error,
+    read_input,
     run_subcommand,
     send_request,
 )
@@ -120,9 +120,9 @@ def _list(command: str, description: str, method: str, request: Callable[[], Any
 
 
 def _name(text: str) -> str:
-    """Parse the name of a user or a role."""
-    if not text or not text.isprintable():
-        raise argparse.ArgumentTypeError(f"{text!r} is not a name: give one or more printable characters")
+    """Parse the name of a user or a role. Other clients can create names with control characters, so these pass."""
+    if not text or text.encode(errors="replace").decode() != text:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a name: give one or more characters in UTF-8")
     return text
 
 
@@ -172,7 +172,7 @@ def _add_interactive(parser: argparse.ArgumentParser) -> None:
 def _new_password(parser: argparse.ArgumentParser, options: argparse.Namespace, name: str) -> str:
     """The new password of a user, from the terminal or from standard input."""
     if options.interactive == "false":
-        password = sys.stdin.readline().rstrip("\r\n")
+        password = read_input(first_line=True)
     else:
         password = ask_password(parser, f"Password of {name}: ", "--interactive=false, and the password as input")
         if password and password != ask_password(parser, f"Type password of {name} again for confirmation: "):
@@ -279,7 +279,7 @@ def _type_of(permission: Any) -> str:
 def _role_lines(name: str, replies: dict[str, Any]) -> list[Cell]:
     """The output of `etcdctl role get`, followed by the same lines for each sharded keyspace."""
     if name == "root" and not replies[""].perm:
-        return ["Role root", "KV Read:", "\t[, <open ended>", "KV Write:", "\t[, <open ended>"]
+        return ["Role root", "KV Read:", (INDENT, "[, <open ended>"), "KV Write:", (INDENT, "[, <open ended>")]
     lines: list[Cell] = []
     for keyspace, reply in replies.items():
         lines += [f"Role {name} in the keyspace {keyspace}" if keyspace else f"Role {name}", *_permission_lines(reply)]
@@ -294,7 +294,7 @@ def _permission_lines(reply: Any) -> list[Cell]:
             if kind in _type_of(each):
                 is_prefix = each.key and prefix_end(each.key) == each.range_end
                 suffix = (" (prefix ", each.key, ")") if is_prefix else ()
-                lines.append(("\t", *_range_text(each.key, each.range_end), *suffix))
+                lines.append((INDENT, *_range_text(each.key, each.range_end), *suffix))
     return lines
 
 

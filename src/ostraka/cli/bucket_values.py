@@ -10,7 +10,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.cli.bucket_backup import find_bucket
 from ostraka.cli.connection import open_client
-from ostraka.cli.printing import Cell, print_as
+from ostraka.cli.printing import Cell, Exact, key_cell, print_as
 from ostraka.cli.request import DONE, Subcommand, command_parser, integer, print_error
 from ostraka.client.blocking_buckets import Bucket, Flag, Register, Set
 from ostraka.client.buckets import Plain
@@ -178,7 +178,7 @@ def add_quorums(parser: argparse.ArgumentParser, default: str) -> None:
 def _print(options: argparse.Namespace, value: Plain, key: bytes = b"") -> None:
     """Print a value, in a line for each element, sibling or field. `key`: printed before it."""
     cells = _cells(value)
-    lines = [(key, " ", each) for each in cells] if key else cells
+    lines = [(key_cell(key), " ", each) for each in cells] if key else cells
     document = {"key": _json(key), "value": _json(value)} if key else _json(value)
     print_as(
         options.output,
@@ -195,11 +195,11 @@ def _cells(value: Plain) -> Sequence[Cell]:
         case bool():
             return ["enabled" if value else "disabled"]
         case frozenset() | tuple():
-            return sorted(value)
+            return [Exact(each) for each in sorted(value)]
         case dict():
-            return [(name, ": ", cell) for name, part in sorted(value.items()) for cell in _cells(part)]
+            return [(key_cell(name), ": ", cell) for name, part in sorted(value.items()) for cell in _cells(part)]
         case _:
-            return [value]
+            return [Exact(value) if isinstance(value, bytes) else value]
 
 
 def _json(value: Plain) -> Any:

@@ -36,6 +36,7 @@ from ostraka.checkers.models import MODELS, CasRegister, Independent, Model, Reg
 from ostraka.checkers.sessions import Guarantee
 from ostraka.cli.settings import duration_argument
 from ostraka.model.durations import upper_bound
+from ostraka.text import printable
 
 HOLDS, VIOLATED, UNKNOWN = 0, 1, 2  # Exit codes.
 LINEARIZABLE, BOUNDED, SEQUENTIAL = "linearizable", "bounded", "sequential"
@@ -126,12 +127,13 @@ class _Report:
     def add(self, *texts: str) -> None:
         """Print lines, and keep them for the HTML page."""
         self.lines.extend(texts)
-        print(*self._summary, *texts, sep="\n", flush=True)
+        lines = "\n".join([*self._summary, *texts]).split("\n")
+        print(*map(printable, lines), sep="\n", flush=True)
         self._summary.clear()
 
 
 def _print_error(message: str) -> int:
-    print(f"ostraka check: {message}", file=sys.stderr)
+    print(printable(f"ostraka check: {message}"), file=sys.stderr)
     return UNKNOWN
 
 

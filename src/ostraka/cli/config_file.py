@@ -13,6 +13,7 @@ import yaml
 from ostraka.cli.flags import KINDS, Kind
 from ostraka.cli.settings import Setting, suggestion
 from ostraka.errors import ConfigurationError
+from ostraka.text import decode_text
 
 SECTIONS = {
     "client-transport-security": "",
@@ -30,7 +31,7 @@ def read_file(path: str) -> dict[str, Setting]:
     """The settings in a configuration file. Raises ConfigurationError."""
     try:
         with open(path, "rb") as file:
-            document = yaml.compose(file, Loader=yaml.SafeLoader)
+            document = yaml.compose(decode_text(file.read()), Loader=yaml.SafeLoader)
     except OSError as error:
         raise ConfigurationError(f"--config-file {path} can't be read: {error.strerror}") from error
     except yaml.YAMLError as error:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client.diagnosis import Access, ask, diagnose
+from ostraka.text import printable
 
 
 def doctor(arguments: Sequence[str]) -> int:
@@ -21,9 +22,9 @@ def doctor(arguments: Sequence[str]) -> int:
     examined, findings = diagnose(options.endpoints, access)
     for each in examined:
         state = "leads" if each.status.leader == each.status.header.member_id else "follows"
-        print(f"{each.endpoint}: member {each.status.header.member_id:x}, {each.status.version}, {state}")
+        print(printable(f"{each.endpoint}: member {each.status.header.member_id:x}, {each.status.version}, {state}"))
     for finding in findings:
-        print(f"{finding.where}: {finding.what}\n    {finding.do}")
+        print(*map(printable, (f"{finding.where}: {finding.what}", f"    {finding.do}")), sep="\n")
     if not findings:
         print("nothing is wrong")
     return NOT_DONE if findings else DONE

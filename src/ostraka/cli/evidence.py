@@ -17,6 +17,7 @@ from ostraka.storage.birth_record import read_birth
 from ostraka.storage.evidence import read_proofs
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log_directory import DirectoryFiles
+from ostraka.text import printable
 from ostraka.transport.keys import is_valid_signature
 
 
@@ -48,7 +49,7 @@ def evidence(arguments: Sequence[str]) -> int:
         signed = accusation(proof.proof, proof.key)
         prefix = domain(proof.cluster, proof.group)
         valid = signed and all(is_valid_signature(key, prefix + data, signature) for key, data, signature in signed)
-        print(f"member {proof.culprit:x} at {', '.join(urls.get(proof.culprit, ('an unknown address',)))}")
+        print(printable(f"member {proof.culprit:x} at {', '.join(urls.get(proof.culprit, ('an unknown address',)))}"))
         print(f"  public key {proof.key.hex()}")
         print(
             f"  signed two different {found.kind.name} messages for sequence number {found.index} in view {found.view}:"

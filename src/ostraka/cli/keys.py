@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand, run_subcommand
 from ostraka.errors import ConfigurationError
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys
@@ -67,7 +68,7 @@ def add(arguments: Sequence[str]) -> int:
     parser.add_argument("name", metavar="NAME", help="name of the new member")
     options = parser.parse_args(arguments)
     key = add_key(options.directory, options.name)
-    print(f"Add the member with `ostraka member add {options.name} --key {key.hex()} --peer-urls URL`.")
+    print(f"Add the member with `ostraka member add {shell_word(options.name)} --key {key.hex()} --peer-urls URL`.")
     print(
         f"Copy {options.directory / options.name}.key to it, and {options.directory / CLUSTER_KEYS_FILE} to it "
         "and to all clients."

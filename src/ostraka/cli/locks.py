@@ -10,17 +10,18 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from types import FrameType
 
 from ostraka.cli.connection import open_client
 from ostraka.cli.locked_command import CommandGroup
-from ostraka.cli.printing import print_as, readable
+from ostraka.cli.printing import Exact, key_cell, print_as, readable
 from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_error
 from ostraka.client import Leadership, Lock
 from ostraka.client.results import KeyValue
 from ostraka.errors import OstrakaError
+from ostraka.text import printable
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 """Signals after which the command releases the lock or leadership, and ends."""
@@ -94,7 +95,7 @@ def hold_until_lost(claim: Lock | Leadership, options: argparse.Namespace, value
         claim.lost.wait()
     except KeyboardInterrupt:
         return DONE
-    print(f"ostraka: {readable(claim.name)} is lost: {claim.lost.reason}", file=sys.stderr)
+    print(printable(f"ostraka: {readable(claim.name)} is lost: {claim.lost.reason}"), file=sys.stderr)
     return NOT_DONE
 
 
@@ -149,7 +150,8 @@ def _print_leader(options: argparse.Namespace, leader: KeyValue | None) -> None:
 
 
 def _print(options: argparse.Namespace, fields: dict[str, bytes | int]) -> None:
-    lines = [each if isinstance(each, bytes) else f"{name} {each}" for name, each in fields.items()]
+    cells: dict[str, Callable[[bytes], bytes]] = {"key": key_cell, "value": Exact}
+    lines = [cells[name](each) if isinstance(each, bytes) else f"{name} {each}" for name, each in fields.items()]
     document = {name: readable(each) if isinstance(each, bytes) else each for name, each in fields.items()}
     print_as(options.output, lines, tuple(fields), [tuple(fields.values())], document, options.hex)
     sys.stdout.flush()

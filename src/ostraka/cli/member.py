@@ -10,6 +10,7 @@ from typing import Any
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
+from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
@@ -26,6 +27,7 @@ from ostraka.errors import OstrakaError
 from ostraka.model.requests import KEY_BYTES
 from ostraka.server.services.cluster import KEY
 from ostraka.server.services.member_changes import ASK_ANOTHER_MEMBER
+from ostraka.text import printable
 
 USAGE = """\
 Usage: ostraka member <command> [options]
@@ -77,12 +79,13 @@ def add(arguments: Sequence[str]) -> int:
 
     def lines(reply: Any) -> list[str]:
         peers = [f"{each.name or options.name}={url}" for each in reply.members for url in each.peerURLs]
-        pbft_flags = f"  --consensus pbft --node-key {options.name}.key --cluster-keys cluster.pub \\"
+        name, urls = shell_word(options.name), shell_word(",".join(options.peer_urls))
+        pbft_flags = f"  --consensus pbft --node-key {shell_word(options.name + '.key')} --cluster-keys cluster.pub \\"
         return [
             f"member {reply.member.ID:x} is added; start it with an empty data directory and these flags:",
-            f"  --name {options.name} --initial-advertise-peer-urls {','.join(options.peer_urls)} \\",
+            f"  --name {name} --initial-advertise-peer-urls {urls} \\",
             *([pbft_flags] if options.key else []),
-            f"  --initial-cluster {','.join(peers)} --initial-cluster-state existing",
+            f"  --initial-cluster {shell_word(','.join(peers))} --initial-cluster-state existing",
         ]
 
     return _change(options, "/etcdserverpb.Cluster/MemberAdd", lambda endpoints: request, lines, metadata)
@@ -140,7 +143,7 @@ def move_leader(arguments: Sequence[str]) -> int:
         node = find_member(options)
         leader = find_leader(options)
     except (OstrakaError, ValueError) as error:
-        print(f"ostraka move-leader: {error}", file=sys.stderr)
+        print(printable(f"ostraka move-leader: {error}"), file=sys.stderr)
         return NOT_DONE
     options.endpoints = [leader]
     request = etcd.MoveLeaderRequest(targetID=node)
@@ -208,7 +211,7 @@ def _change_one(
         path = f"/etcdserverpb.Cluster/Member{name.capitalize()}"
         return _change(options, path, request_to, lambda reply: [result.format(node)])
     except ValueError as error:
-        print(f"ostraka member {name}: {error}", file=sys.stderr)
+        print(printable(f"ostraka member {name}: {error}"), file=sys.stderr)
         return NOT_DONE
 
 

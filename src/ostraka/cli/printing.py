@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
+import shlex
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any
+
+from ostraka.text import printable
 
 FORMATS = ("table", "json", "yaml")
 """The values of `-o`. Without it, plain lines are printed."""
@@ -14,6 +18,17 @@ Cell = object
 """The content of a line or a table cell: a number, text, the bytes of a key or value, or a tuple of these to join."""
 
 Rows = Sequence[Sequence[Cell]]
+
+INDENT = "\t"  # The only control character that is a part of a line's layout.
+
+
+class Exact(bytes):
+    """Bytes that plain lines show unchanged, for a program. In all other cells, control characters are escaped."""
+
+
+def key_cell(key: bytes) -> bytes:
+    """The cell of a key beside its value: exact for a program, but escaped for a terminal."""
+    return key if sys.stdout.isatty() else Exact(key)
 
 
 def print_as(
@@ -26,8 +41,8 @@ def print_as(
 ) -> None:
     """Print a result in one format: `lines` if no format is given, `rows` for a table, `document` for JSON and YAML.
 
-    Plain lines contain the exact bytes of keys and values, whatever the terminal's encoding is. `in_hex`: lines and
-    tables show these bytes as hexadecimal digits.
+    Plain lines are UTF-8, whatever the terminal's encoding is. `in_hex`: lines and tables show the bytes of keys and
+    values as hexadecimal digits.
     """
     match output_format:
         case "table":
@@ -39,13 +54,13 @@ def print_as(
 
             _write(yaml.encode(document))
         case _:
-            texts = [text_of(line, hexadecimal if in_hex else _exact) for line in lines]
+            texts = [text_of(line, hexadecimal if in_hex else _plain) for line in lines]
             _write("".join(text + "\n" for text in texts).encode("utf-8", "surrogateescape"))
 
 
 def print_table(columns: Sequence[str], rows: Rows) -> None:
     """Print a table. Each column is as wide as its longest cell."""
-    texts = [tuple(columns), *(tuple(map(str, row)) for row in rows)]
+    texts = [tuple(columns), *(tuple(printable(str(cell)) for cell in row) for row in rows)]
     widths = [max(map(len, column)) for column in zip(*texts, strict=True)]
     for row in texts:
         print("  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip())
@@ -55,7 +70,9 @@ def text_of(cell: Cell, decode: Callable[[bytes], str]) -> str:
     """The text of a cell. `decode` converts the bytes of keys and values."""
     if isinstance(cell, bytes):
         return decode(cell)
-    return "".join(text_of(part, decode) for part in cell) if isinstance(cell, tuple) else str(cell)
+    if isinstance(cell, tuple):
+        return "".join(text_of(part, decode) for part in cell)
+    return INDENT if cell == INDENT else printable(str(cell))
 
 
 def readable(data: bytes) -> str:
@@ -68,9 +85,18 @@ def hexadecimal(data: bytes) -> str:
     return "".join(f"\\x{byte:02x}" for byte in data)
 
 
-def _exact(data: bytes) -> str:
-    """Decode bytes without loss: `print_as` encodes the text to the same bytes again."""
-    return data.decode("utf-8", "surrogateescape")
+def shell_word(word: object) -> str:
+    """One argument in a printed command, quoted so that a shell reads the same text."""
+    text = str(word)
+    if printable(text) == text:
+        return shlex.quote(text)
+    return f"$'{hexadecimal(os.fsencode(text))}'"
+
+
+def _plain(data: bytes) -> str:
+    """Bytes in a plain line. `print_as` encodes those that are not UTF-8 to the same bytes again."""
+    text = data.decode("utf-8", "surrogateescape")
+    return text if isinstance(data, Exact) else printable(text)
 
 
 def _write(data: bytes) -> None:

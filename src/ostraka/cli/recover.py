@@ -14,6 +14,7 @@ from ostraka.backup.restore import DEFAULT_BUMP
 from ostraka.backup.surviving_bucket import SurvivingBuckets
 from ostraka.backup.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.survivors import Recovered, Survivor, read_survivor
+from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve import configure
 from ostraka.cli.snapshot import BOOLEANS
@@ -22,6 +23,7 @@ from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
 from ostraka.server.process.restore import continue_cluster
+from ostraka.text import printable
 
 DESCRIPTION: Final = """\
 Continue a cluster that has lost its majority. Give the data directories of all surviving members. The new cluster
@@ -73,7 +75,8 @@ def recover(arguments: Sequence[str]) -> int:
             f"Next: run this command for {', '.join(others)}, too, with the same directories. Then start all members."
         )
     else:
-        print(f"Next: start {config.name} with its previous flags, and --data-dir {config.data_dir}.")
+        directory = shell_word(config.data_dir)
+        print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
         print("Then add the other members with `ostraka member add`.")
     print("Never start the members of the old cluster again.")
     return DONE
@@ -91,7 +94,7 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> None:
         elif not recovered.has_all_commits:
             print("  Transactions after this revision may be missing.")
         print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded")
-        print(f"                      ostraka keyspace restore {each.name} {path}")
+        print(f"                      ostraka keyspace restore {each.name} {shell_word(path)}")
 
 
 def _save_buckets(recovered: Recovered, directory: Path) -> None:
@@ -108,7 +111,7 @@ def _save_buckets(recovered: Recovered, directory: Path) -> None:
                 f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {found.missing} members is missing or damaged, and "
                 f"writes were on {each.durable_write} disks when they were acknowledged (durable W)."
             )
-        print(f"  In the new cluster: ostraka bucket restore {each.name} {path}")
+        print(f"  In the new cluster: ostraka bucket restore {each.name} {shell_word(path)}")
 
 
 def _write(path: Path, content: Iterator[bytes]) -> None:
@@ -188,7 +191,7 @@ def _report(recovered: Recovered) -> Iterator[str]:
     """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
     for each in recovered.survivors:
         time = f"{each.last_write:%Y-%m-%d %H:%M:%S} UTC"
-        yield f"{each.path}: {each.birth.name}, log up to entry {each.last}, in files dated {time}"
+        yield f"{each.path}: {printable(each.birth.name)}, log up to entry {each.last}, in files dated {time}"
         yield from (f"  damaged: {damage}" for damage in each.log_damage)
         if each.table_damage:
             yield f"  damaged: {each.table_damage}"
@@ -204,7 +207,7 @@ def _report(recovered: Recovered) -> Iterator[str]:
         names = ", ".join(each.name for each in recovered.buckets.buckets)
         yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: save them with --save-keyspaces"
     if missing := recovered.missing_members():
-        yield f"Missing members: {', '.join(missing.values())}"
+        yield printable(f"Missing members: {', '.join(missing.values())}")
     if recovered.has_all_commits:
         yield "No acknowledged write is missing: these members are a majority."
         if missing:

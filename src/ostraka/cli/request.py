@@ -19,7 +19,7 @@ from ostraka.cli.connection import (
     complete_tls,
     open_client,
 )
-from ostraka.cli.printing import FORMATS, Cell, as_dict, print_as
+from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
 from ostraka.cli.settings import duration_argument, quotes_error
 from ostraka.client import Client
 from ostraka.client.channel import Metadata
@@ -29,6 +29,7 @@ from ostraka.client.operations import prefix_end
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
+from ostraka.text import WIDE_MARKS, decode_text, printable
 
 DEFAULT_ENDPOINTS = "127.0.0.1:2379"
 ENDPOINTS_VARIABLE = "OSTRAKA_ENDPOINTS"
@@ -93,9 +94,21 @@ def print_reply(options: argparse.Namespace, reply: Any, plain: Callable[[Any], 
     print_as(options.output, plain(reply), columns, rows(reply), document, options.hex)
 
 
+def read_input(first_line: bool = False) -> str:
+    """The text on standard input, or its first line. Bytes that are not UTF-8 stay as they are."""
+    data = sys.stdin.readline().encode("utf-8", "surrogateescape")
+    if data.startswith(tuple(WIDE_MARKS)) or b"\0" in data or not first_line:  # In UTF-16, no single byte ends a line.
+        data += sys.stdin.read().encode("utf-8", "surrogateescape")
+    try:
+        text = decode_text(data, "surrogateescape")
+    except UnicodeDecodeError:
+        text = decode_text(data)
+    return text.partition("\n")[0] if first_line else text
+
+
 def print_error(error: OstrakaError) -> int:
     """Print an error. Returns the exit code."""
-    print(f"ostraka: {error}", file=sys.stderr)
+    print(printable(f"ostraka: {error}"), file=sys.stderr)
     if isinstance(error, ConfigurationError):
         return WRONG_USAGE
     return OUTCOME_UNKNOWN if isinstance(error, OutcomeUnknown) else NOT_DONE
@@ -103,7 +116,7 @@ def print_error(error: OstrakaError) -> int:
 
 def key_value_lines(kvs: Sequence[Any]) -> list[Cell]:
     """The output for key-value pairs: each key and each value on a line of its own."""
-    return [part for kv in kvs for part in (kv.key, kv.value)]
+    return [part for kv in kvs for part in (key_cell(kv.key), Exact(kv.value))]
 
 
 # Parsing of the command line.

@@ -23,6 +23,7 @@ from ostraka.cli.request import (
     add_keyspace_option,
     command_parser,
     key_value_lines,
+    read_input,
     send_request,
 )
 
@@ -58,7 +59,7 @@ def txn(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     # The document is UTF-8, whatever the terminal's encoding is.
     argument = os.fsencode(options.document).decode("utf-8", "surrogateescape")
-    text = sys.stdin.read() if argument == "-" else argument
+    text = read_input() if argument == "-" else argument.removeprefix("\ufeff")
     try:
         request = parse_txn(text, options.base64)
     except ValueError as error:

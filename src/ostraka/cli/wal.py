@@ -27,6 +27,7 @@ from ostraka.storage.identity import FILE, Identity, read_identity
 from ostraka.storage.log_directory import DirectoryFiles
 from ostraka.storage.segment import Contents
 from ostraka.storage.wal import read_segments, segment_name
+from ostraka.text import printable
 
 USAGE: Final = """\
 Usage: ostraka wal <command> DIRECTORY
@@ -170,4 +171,4 @@ def text_of_record(value: Any, decode: Callable[[bytes], Any] = decode_command) 
         case tuple() if not hasattr(value, "_fields"):
             return f"[{', '.join([text_of_record(each, decode) for each in value])}]"
         case _:
-            return str(value)
+            return printable(str(value))

@@ -8,11 +8,20 @@ from collections.abc import Sequence
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
-from ostraka.cli.printing import as_dict, hexadecimal, print_as, readable
-from ostraka.cli.request import DONE, add_keyspace_option, add_range_arguments, command_parser, integer, print_error
+from ostraka.cli.printing import as_dict, hexadecimal, key_cell, print_as, readable
+from ostraka.cli.request import (
+    DONE,
+    add_keyspace_option,
+    add_range_arguments,
+    command_parser,
+    integer,
+    key_value_lines,
+    print_error,
+)
 from ostraka.client import Event
 from ostraka.client.results import KeyValue
 from ostraka.errors import EventsLost, OstrakaError
+from ostraka.text import printable
 
 COLUMNS = ("event", "revision", "key", "value")
 
@@ -64,11 +73,10 @@ def print_event(event: Event, output_format: str | None, in_hex: bool) -> None:
     name = "PUT" if event.is_put else "DELETE"
     if output_format == "table":
         data = hexadecimal if in_hex else readable
-        print("  ".join((name.ljust(6), str(event.revision), data(event.key), data(event.value))).rstrip())
+        print(printable("  ".join((name.ljust(6), str(event.revision), data(event.key), data(event.value)))).rstrip())
     elif output_format is None:
-        previous = event.previous
-        before = [previous.key, previous.value] if previous is not None else []
-        now = [event.key, event.value] if event.is_put else [event.key]
+        before = key_value_lines([event.previous]) if event.previous is not None else []
+        now = key_value_lines([event]) if event.is_put else [key_cell(event.key)]
         print_as(output_format, [name, *before, *now], (), [], None, in_hex)
     else:
         if output_format == "yaml":

@@ -26,6 +26,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from ostraka.errors import ConfigurationError
 from ostraka.model.effects import Claim
+from ostraka.text import decode_text
 
 CLUSTER_KEYS_FILE: Final = "cluster.pub"
 MAX_CACHED_SIGNATURES: Final = 1 << 14
@@ -106,7 +107,7 @@ def add_key(directory: Path, name: str) -> bytes:
     Returns the public key. Raises ConfigurationError, OSError.
     """
     public = directory / CLUSTER_KEYS_FILE
-    text, known = public.read_text(), read_cluster_keys(public)
+    text, known = decode_text(public.read_bytes()), read_cluster_keys(public)
     if name in known:
         raise ConfigurationError(f"{public} has a key for {name} already: a new member needs another name")
     if not _NAME.fullmatch(name):
@@ -135,7 +136,7 @@ def read_node_key(path: Path) -> NodeKey:
     """Read a member's private key from this file. Raises ConfigurationError."""
     try:
         mode = path.stat().st_mode
-        data = path.read_bytes()
+        data = decode_text(path.read_bytes()).encode()
     except OSError as error:
         raise ConfigurationError(f"--node-key: {path} can't be read: {error.strerror}; {_MADE_BY}") from error
     try:
@@ -157,12 +158,12 @@ def read_node_key(path: Path) -> NodeKey:
 def read_cluster_keys(path: Path) -> Mapping[str, bytes]:
     """Read the public keys of all members from this file. Returns them by name. Raises ConfigurationError."""
     try:
-        text = path.read_text()
-    except (OSError, UnicodeDecodeError) as error:
+        text = decode_text(path.read_bytes())
+    except OSError as error:
         raise ConfigurationError(f"--cluster-keys: {path} can't be read: {error}; {_MADE_BY}") from error
     keys: dict[str, bytes] = {}
     for number, line in enumerate(text.splitlines(), start=1):
-        if not line.strip() or line.startswith("#"):
+        if not line.strip() or line.lstrip().startswith("#"):
             continue
         found = _LINE.fullmatch(line.strip())
         if found is None:

@@ -21,9 +21,9 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from ostraka.errors import ConfigurationError
+from ostraka.text import decode_text
 
 _KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
-_UTF16_MARKS: Final = (b"\xff\xfe", b"\xfe\xff")
 _SEQUENCE: Final = rb"\x30(?:[\x00-\x7f]|\x81.|\x82..|\x83...)"  # The tag and the length, in DER format.
 _BEFORE_SERIAL_NUMBER: Final = re.compile(2 * _SEQUENCE + rb"(?:\xa0\x03\x02\x01.)?\x02([\x01-\x7f])", re.DOTALL)
 """The beginning of a certificate. Its last byte is the length of the serial number. (RFC 5280 §4.1)"""
@@ -74,9 +74,7 @@ def _read(flag: str, path: Path) -> bytes:
 
 def _plain_lines(data: bytes) -> bytes:
     """The lines of a file, without byte order marks and indentation. Joined files have a mark in each part."""
-    if data.startswith(_UTF16_MARKS):
-        data = data.decode("utf-16", "replace").encode()
-    return b"\n".join(map(bytes.strip, data.replace(b"\xef\xbb\xbf", b"").splitlines())) + b"\n"
+    return "".join(line.strip() + "\n" for line in decode_text(data).replace("\ufeff", "").splitlines()).encode()
 
 
 def _blocks(data: bytes, label: bytes) -> list[bytes]:

@@ -7,15 +7,26 @@ import logging
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final
 
 from ostraka.errors import ConfigurationError
+from ostraka.text import printable
 
 CONSOLE_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 FORMATS: Final = ("console", "json")
 ZAP_LEVELS: Final = {"WARNING": "warn", "CRITICAL": "fatal"}  # The names of levels that differ in etcd's log.
 
 ready_log = logging.getLogger("ostraka.ready")  # Its line appears at every log level, since scripts wait for it.
+
+
+class ConsoleFormatter(logging.Formatter):
+    """Formats each message as one line, whatever users' text it contains. The lines of a traceback are indented."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return printable(super().formatMessage(record))
+
+    def formatException(self, ei: Any) -> str:
+        return "\n".join(f"  {printable(line)}" for line in super().formatException(ei).split("\n"))
 
 
 class JsonFormatter(logging.Formatter):
@@ -38,7 +49,7 @@ def start(level: str, style: str, outputs: Sequence[str]) -> None:
     names = dict.fromkeys("stderr" if output == "default" else output for output in outputs)
     handlers = [_handler(name) for name in names]
     for handler in handlers:
-        handler.setFormatter(JsonFormatter() if style == "json" else logging.Formatter(CONSOLE_FORMAT))
+        handler.setFormatter(JsonFormatter() if style == "json" else ConsoleFormatter(CONSOLE_FORMAT))
     logging.basicConfig(handlers=handlers, level=level.upper(), force=True)
     logging.getLogger("uvicorn.error").setLevel(logging.ERROR)  # It logs whatever a client sends.
     logging.getLogger("hpack").setLevel(logging.INFO)  # Its debug messages contain the headers of all requests.

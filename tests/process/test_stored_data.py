@@ -11,8 +11,10 @@ from pathlib import Path
 
 import pytest
 
+import ostraka
 from ostraka.cli.__main__ import main
 from ostraka.cli.cluster import Cluster
+from ostraka.client import Client
 from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.state_location import Descriptor
@@ -25,6 +27,7 @@ from ostraka.storage.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 from tests.process.stored.make import ask
+from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shelf
 from tests.process.test_recover import has_newest_format
 
 STORED = Path(__file__).with_name("stored")
@@ -37,6 +40,7 @@ TABLE_FORMATS = {
     "8b53f35": 5,
     "3e78bd9": 6,
     "d7e9b37": 7,
+    "76601742": 7,
 }
 """The format of the table that each version has made with Raft."""
 
@@ -52,7 +56,8 @@ def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) ->
         shutil.copytree(stored, node.data)
         assert main(["wal", "dump", str(node.data)]) == 0
         cluster.start()
-        has_large = TABLE_FORMATS[stored.parents[1].name] >= 3
+        is_pbft = stored.parent.name == "pbft"  # Its clusters stay at command version 1.
+        has_large = TABLE_FORMATS[stored.parents[1].name] >= 3 and not is_pbft
         large = [("bGFyZ2U=", "AAAA" * 10_000, "46", "1")] if has_large else []
         found = ask(node, "kv/range", key="AA==", range_end="AA==")  # All keys.
         assert found["header"]["revision"] == str(45 + len(large))
@@ -68,17 +73,60 @@ def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) ->
         lease = ask(node, "lease/timetolive", ID="77", keys=True)
         assert lease["grantedTTL"] == "1000000000" and lease["keys"] == ["bGVhc2Vk"]
         assert [member["name"] for member in ask(node, "cluster/member/list")["members"]] == ["n1"]
-        if stored.parents[1].name != "5ef2a39":  # Its commands have version 1.
+        if stored.parents[1].name != "5ef2a39" and not is_pbft:  # Its commands have version 1.
             assert ask(node, "auth/user/get", name="ann")["roles"] == ["reader"]
             assert ask(node, "auth/role/get", role="reader")["perm"][0]["range_end"] == "Yg=="
-        if stored.parents[1].name not in ("5ef2a39", "2612f77"):
+        if stored.parents[1].name not in ("5ef2a39", "2612f77") and not is_pbft:
             found = ask(node, "kv/range", "orders", key="AA==", range_end="AA==")
             assert [(pair["key"], pair["value"], pair["version"]) for pair in found["kvs"]] == [
                 ("YQ==", "Mg==", "2"),
                 ("eg==", "Mg==", "1"),
             ]
             ask(node, "kv/put", "orders", key="AA==", value="MQ==")
+        if stored.parents[1].name == "76601742" and not is_pbft:
+            use_buckets(node.endpoint)
         ask(node, "kv/put", key="AA==", value="MQ==")
+
+
+def use_buckets(endpoint: str) -> None:
+    with Client([endpoint]) as client:
+        cart, stock = client.bucket("cart").set("alice"), client.bucket("stock").counter("nails")
+        assert cart.value() == {b"apple"} and stock.value() == 7
+        cart.remove("apple")
+        cart.add("plum")
+        assert cart.value() == {b"plum"} and stock.add(-7) == 0
+
+
+def test_the_backups_of_an_earlier_version_can_be_restored(tmp_path: Path) -> None:
+    backups = STORED / "76601742" / "raft" / "backups"
+    with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
+        node = cluster.nodes[0]
+        member = ["--name", node.name, "--initial-advertise-peer-urls", node.peer_url, "--data-dir", str(node.data)]
+        member += ["--initial-cluster", f"{node.name}={node.peer_url}", "--initial-cluster-token", "loopback"]
+        assert main(["snapshot", "restore", str(backups / "default.db"), *member]) == 0
+        cluster.start()
+        for words in (
+            ["keyspace", "create", "orders", "--sharded"],
+            ["keyspace", "restore", "orders", str(backups / "orders.db")],
+            ["bucket", "restore", "cart", str(backups / "cart.jsonl")],
+        ):
+            assert main([*words, "--endpoints", node.endpoint]) == 0
+        assert ask(node, "auth/user/get", name="ann")["roles"] == ["reader"]
+        with Client([node.endpoint]) as client, Client([node.endpoint], keyspace="orders") as orders:
+            assert client.get("changed").value == b"last" and client.get("leased").lease == 77
+            assert [(each.key, each.value) for each in orders.get_prefix("").kvs] == [(b"a", b"2"), (b"z", b"2")]
+            assert client.bucket("cart").set("alice").value() == {b"apple"}
+
+
+def test_a_replicated_object_of_an_earlier_version_continues(tmp_path: Path) -> None:
+    shutil.copytree(STORED / "76601742" / "objects", tmp_path / "data")
+    for count in (2, 3):  # The second start reads what this version has written.
+        shelf = ostraka.blocking.replicate(Shelf, name="shelf")
+        with ostraka.blocking.Node(shelf, name="n1", data_dir=tmp_path / "data", timeout=30) as node:
+            node.wait_until_ready()
+            items = {"nails": Item(count, {"small", "steel"}), "rope": Item(1, {"long"})}
+            assert shelf.contents() == (items, CALLS_FOR_A_CHECKPOINT)
+            assert shelf.add("nails", "steel") == count + 1
 
 
 def open_table(version: str, directory: Path) -> closing[ReadOnlyStore]:

@@ -1,7 +1,8 @@
-"""Upgrade test: clusters of the released version are upgraded member by member, under load.
+"""Upgrade test: clusters of each release are upgraded member by member, under load.
 
-Both versions run as real processes. Writers repeat a failed put until it succeeds. The exit code is 1 if a put fails
-for too long, or if a member lacks an acknowledged put afterwards. Command: `python -m tests.soak.upgrade`.
+Both versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
+until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
+or if the members' hashes differ. Command: `python -m tests.soak.upgrade`.
 """
 
 from __future__ import annotations
@@ -14,65 +15,108 @@ import threading
 import time
 from pathlib import Path
 
+from ostraka.api import etcd
+from ostraka.cli.__main__ import main as ostraka
 from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import Client
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
+from tests.releases import RELEASES, ROOT, check_out
 
-RELEASED = "5ef2a39"  # The commit whose clusters later versions can upgrade.
-ROOT = Path(__file__).resolve().parents[2]
-WRITERS = 4
+WRITERS = 2  # For each kind of keyspace.
 PAUSE = 2.0  # Seconds of load before and after each upgrade of a member.
-RETRY_TIMEOUT = 30.0  # Seconds within which a repeated put must succeed.
+RETRY_TIMEOUT = 30.0  # Seconds within which a repeated write must succeed.
 
 
-def install_released() -> tuple[str, ...]:
-    """Install the released version below build/, unless it is there. Returns the command that serves it."""
-    place = ROOT / "build" / f"released-{RELEASED}"
+def install(release: str) -> tuple[str, ...]:
+    """Install a release below build/, unless it is there. Returns the command that serves it."""
+    place = ROOT / "build" / f"released-{release}"
     python = place / "venv" / "bin" / "python"
     if not (place / "installed").exists():
-        source = place / "source"
-        source.mkdir(parents=True, exist_ok=True)
-        archive = subprocess.run(["git", "archive", RELEASED], cwd=ROOT, stdout=subprocess.PIPE, check=True)
-        subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
+        (place / "source").mkdir(parents=True, exist_ok=True)
+        source = check_out(release, place / "source")
         subprocess.run([sys.executable, "-m", "venv", str(place / "venv")], check=True)
         subprocess.run([str(python), "-m", "pip", "install", "--quiet", str(source)], check=True)
         (place / "installed").touch()
     return (str(python), "-P", "-m", "ostraka.cli", "serve")
 
 
-class Writers:
-    """Threads that put numbers under keys of their own until `stop`."""
+class DefaultKeyspace:
+    """Each write is a put of a new key."""
 
-    def __init__(self, endpoints: list[str]) -> None:
+    creation: tuple[str, ...] = ()  # The command that creates the keyspace.
+    keyspace = ""
+
+    def write(self, client: Client, name: str) -> None:
+        client.put(f"a/{name}", name)
+
+    def names(self, client: Client) -> set[bytes]:
+        """The names that the client's member has."""
+        client.get("a")  # From now on, the member's own state has all acknowledged writes.
+        return {each.value for each in client.get_prefix("a/", serializable=True).kvs}
+
+
+class ShardedKeyspace(DefaultKeyspace):
+    """Each write is a transaction over two groups."""
+
+    creation = ("keyspace", "create", "orders", "--sharded", "--split", "m")
+    keyspace = "orders"
+
+    def write(self, client: Client, name: str) -> None:
+        with client.transaction() as transaction:
+            transaction.put(f"a/{name}", name)
+            transaction.put(f"z/{name}", name)
+
+    def names(self, client: Client) -> set[bytes]:
+        return super().names(client) & {each.value for each in client.get_prefix("z/").kvs}
+
+
+class Bucket(DefaultKeyspace):
+    """Each write adds an element to one of ten sets."""
+
+    creation = ("bucket", "create", "names", "--type", "set")
+
+    def write(self, client: Client, name: str) -> None:
+        client.bucket("names").set(name[-1]).add(name)
+
+    def names(self, client: Client) -> set[bytes]:
+        return {name for digit in "0123456789" for name in client.bucket("names").set(digit).value()}
+
+
+class Writers:
+    """Threads that write new names until `stop`."""
+
+    def __init__(self, endpoints: list[str], kinds: list[DefaultKeyspace]) -> None:
         self.endpoints = endpoints
-        self.written = [0] * WRITERS  # The last acknowledged number of each writer.
+        self.written: dict[DefaultKeyspace, list[str]] = {kind: [] for kind in kinds}  # The acknowledged names.
         self.retries = 0
         self.failures: list[str] = []
         self._stopping = threading.Event()
-        self._threads = [threading.Thread(target=self._write, args=(number,)) for number in range(WRITERS)]
+        self._threads = [
+            threading.Thread(target=self._run, args=(kind, number)) for kind in kinds for number in range(WRITERS)
+        ]
         for thread in self._threads:
             thread.start()
 
-    def _write(self, writer: int) -> None:
-        with Client(self.endpoints) as client:
+    def _run(self, kind: DefaultKeyspace, writer: int) -> None:
+        with Client(self.endpoints, keyspace=kind.keyspace) as client:
             while not self._stopping.is_set() and not self.failures:
-                self._put(client, writer, self.written[writer] + 1)
+                self._write(client, kind, f"{writer}/{len(self.written[kind])}")
 
-    def _put(self, client: Client, writer: int, number: int) -> None:
-        """Put the number, and repeat that after errors that a retry can cure."""
+    def _write(self, client: Client, kind: DefaultKeyspace, name: str) -> None:
+        """Write the name, and repeat that after errors that a retry can cure."""
         deadline = time.monotonic() + RETRY_TIMEOUT
         while True:
             try:
-                client.put(f"writer/{writer}/{number}", str(number))
-                self.written[writer] = number
+                kind.write(client, name)
+                self.written[kind].append(name)
                 return
             except (NotExecuted, OutcomeUnknown, Unavailable) as error:
                 self.retries += 1
                 if time.monotonic() > deadline:
-                    self.failures.append(f"no put succeeded for {RETRY_TIMEOUT:.0f} s: {error}")
+                    self.failures.append(f"{type(kind).__name__}: no write succeeded for {RETRY_TIMEOUT} s: {error}")
                     return
             except OstrakaError as error:
-                self.failures.append(f"{type(error).__name__}: {error}")
+                self.failures.append(f"{type(kind).__name__}: {type(error).__name__}: {error}")
                 return
 
     def stop(self) -> None:
@@ -81,22 +125,31 @@ class Writers:
             thread.join()
 
 
-def missing_puts(endpoint: str, written: list[int]) -> list[str]:
-    """The acknowledged keys that this member lacks."""
-    with Client([endpoint]) as client:
-        client.get("writer")  # From now on, the member's own state has all acknowledged puts.
-        keys = {item.key for item in client.get_prefix("writer/", serializable=True, keys_only=True).kvs}
-    expected = [f"writer/{writer}/{number}" for writer, last in enumerate(written) for number in range(1, last + 1)]
-    return [key for key in expected if key.encode() not in keys]
+def losses(endpoints: list[str], written: dict[DefaultKeyspace, list[str]]) -> list[str]:
+    """A problem for each member that lacks acknowledged writes, and one if the members' hashes differ."""
+    problems, hashes = [], set()
+    for endpoint in endpoints:
+        for kind, names in written.items():
+            with Client([endpoint], keyspace=kind.keyspace) as client:
+                found = kind.names(client)
+            if missing := [name for name in names if name.encode() not in found]:
+                problems.append(f"{type(kind).__name__}: {endpoint} lacks {len(missing)} writes, such as {missing[0]}")
+        with Client([endpoint]) as client:
+            hashes.add(client.call("/etcdserverpb.Maintenance/HashKV", etcd.HashKVRequest()).hash)
+    return problems + ["the members have different hashes"] * (len(hashes) > 1)
 
 
-def upgrade(consensus: str, released: tuple[str, ...], directory: Path) -> list[str]:
-    """Upgrade a cluster with this consensus. Returns the problems."""
+def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
+    """Upgrade a cluster of this release and consensus. Returns the problems."""
     size = 4 if consensus == "pbft" else 3
-    with Cluster(directory, size, consensus=consensus, command=released) as old:
+    has_all = release != "5ef2a39" and consensus != "pbft"
+    kinds = [DefaultKeyspace(), *([ShardedKeyspace(), Bucket()] if has_all else [])]
+    with Cluster(directory, size, consensus=consensus, command=install(release)) as old:
         old.start()
+        for kind in kinds[1:]:
+            assert ostraka([*kind.creation, "--endpoints", old.endpoints[0], "--timeout", "30"]) == 0
         with Cluster(directory, size, consensus=consensus, command=SERVE) as new:
-            writers = Writers(new.endpoints)
+            writers = Writers(new.endpoints, kinds)
             try:
                 for before, after in zip(old.nodes, new.nodes, strict=True):
                     time.sleep(PAUSE)
@@ -106,11 +159,9 @@ def upgrade(consensus: str, released: tuple[str, ...], directory: Path) -> list[
                 time.sleep(PAUSE)
             finally:
                 writers.stop()
-            problems = list(writers.failures)
-            for endpoint in new.endpoints:
-                if missing := missing_puts(endpoint, writers.written):
-                    problems.append(f"{endpoint} lacks {len(missing)} acknowledged puts, such as {missing[0]}")
-            print(f"{consensus}: {sum(writers.written):,} puts, {writers.retries} retries, {len(problems)} problems")
+            problems = writers.failures + losses(new.endpoints, writers.written)
+            counts = " + ".join(f"{len(names):,}" for names in writers.written.values())
+            print(f"{release}, {consensus}: {counts} writes, {writers.retries} retries, {len(problems)} problems")
             return problems
 
 
@@ -118,10 +169,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak.upgrade", description="Upgrade clusters under load.")
     parser.add_argument("consensus", nargs="*", default=["raft", "multipaxos", "pbft"], help="by default all")
     options = parser.parse_args()
-    released, problems = install_released(), []
-    for consensus in options.consensus:
-        with tempfile.TemporaryDirectory(prefix="upgrade-") as directory:
-            problems += upgrade(consensus, released, Path(directory) / "cluster")
+    problems = []
+    for release in RELEASES:
+        for consensus in options.consensus:
+            with tempfile.TemporaryDirectory(prefix="upgrade-") as directory:
+                problems += upgrade(release, consensus, Path(directory) / "cluster")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

@@ -17,11 +17,13 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+from ostraka.cli.__main__ import main as ostraka
 from ostraka.cli.cluster import Cluster, Node
+from ostraka.client import Client
 from tests.process.lying_server import BEGINS_INDEX, COMPACTS, KEEPS_DEFERRED
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
-NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new")
+NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new", "*.sock")
 
 
 def ask(node: Node, path: str, keyspace: str = "", **fields: Any) -> Any:
@@ -65,6 +67,35 @@ def write_large(node: Node) -> None:
     ask(node, "kv/put", key="bGFyZ2U=", value="AAAA" * 10_000)  # "large"
 
 
+def write_bucket(node: Node) -> None:
+    """Create two buckets, and write to them."""
+    ask(node, "buckets/create", name="cart", type="set")
+    ask(node, "buckets/create", name="stock", type="bounded-counter")
+    with Client([node.endpoint]) as client:
+        client.bucket("cart").set("alice").add("apple", "pear")
+        client.bucket("cart").set("alice").remove("pear")
+        client.bucket("stock").counter("nails").add(10)
+        client.bucket("stock").counter("nails").add(-3)
+
+
+def save_backups(node: Node, directory: Path) -> None:
+    """Save the default keyspace, the sharded keyspace and a bucket."""
+    directory.mkdir(parents=True)
+    for words in (
+        ["snapshot", "save", f"{directory}/default.db"],
+        ["snapshot", "save", f"{directory}/orders.db", "--keyspace", "orders"],
+        ["bucket", "save", "cart", f"{directory}/cart.jsonl"],
+    ):
+        assert ostraka([*words, "--endpoints", node.endpoint]) == 0
+
+
+def copy_data(data: Path, to: Path) -> None:
+    """Copy a data directory, without the files and the zeros that a member writes in advance."""
+    shutil.copytree(data, to, ignore=shutil.ignore_patterns(*NEEDLESS))
+    for segment in to.glob("wal-*"):
+        segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(100))
+
+
 def main(consensus: str, directory: Path) -> None:
     os.environ[COMPACTS] = os.environ[KEEPS_DEFERRED] = os.environ[BEGINS_INDEX] = "yes"
     with tempfile.TemporaryDirectory() as scratch:
@@ -77,13 +108,13 @@ def main(consensus: str, directory: Path) -> None:
                 write_large(cluster.nodes[0])
                 write_users(cluster.nodes[0])
                 write_keyspace(cluster.nodes[0])
+                write_bucket(cluster.nodes[0])
+            if consensus == "raft":
+                save_backups(cluster.nodes[0], directory / "backups")
             cluster.nodes[0].kill()
-        shutil.copytree(cluster.nodes[0].data, directory / "data", ignore=shutil.ignore_patterns(*NEEDLESS))
+        copy_data(cluster.nodes[0].data, directory / "data")
         if cluster.keys:
             shutil.copytree(cluster.keys, directory / "keys")
-    for segment in (directory / "data").glob("wal-*"):
-        # Remove zeros that were written in advance.
-        segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(100))
 
 
 if __name__ == "__main__":

@@ -22,7 +22,8 @@ from ostraka.database.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import JwtSettings
-from ostraka.transport.pem import parse_certificates, read_pem
+from ostraka.text import decode_text
+from ostraka.transport.pem import parse_certificates
 
 MAX_CACHED_TOKENS: Final = 10_000
 """Maximum number of verified tokens in the cache. Above it, the oldest one is evicted."""
@@ -138,7 +139,7 @@ def _read(path: Path) -> bytes:
 
 def _load(path: Path, parse: Callable[[bytes], Any]) -> Any:
     try:
-        return parse(read_pem("--auth-token", path))
+        return parse(decode_text(_read(path)).encode())
     except (ValueError, TypeError) as error:
         raise ConfigurationError(
             f"--auth-token: {path} has no key in PEM format without a password ({error}); give another file"

@@ -17,7 +17,6 @@ from ostraka.errors import (
     ConfigurationError,
     DirectoryInUse,
     NotExecuted,
-    OutcomeUnknown,
     Overloaded,
     TimedOut,
     TooLarge,
@@ -120,12 +119,13 @@ class Hoarder:
         raise ValueError
 
 
-def test_a_member_that_can_not_store_an_object_stops_with_the_reason(tmp_path):
+def test_a_member_that_can_not_store_an_object_names_the_attribute_and_goes_on(tmp_path, caplog):
     async def run():
         hoarder = replicate(Hoarder)
         async with Node(hoarder, data_dir=tmp_path / "data"):
             await hoarder.keep()
-            with pytest.raises(OutcomeUnknown, match=r"has stopped: Hoarder.lock can't be stored: .* keep only data"):
+            assert "Hoarder.lock can't be stored" in caplog.text
+            with pytest.raises(ValueError):
                 await hoarder.fail()
 
     asyncio.run(run())

@@ -148,23 +148,6 @@ def test_methods_may_have_decorators_and_keyword_only_arguments():
         ten.encode_call((1,), {})
 
 
-class Wrong:
-    """Its method stores a value that does not fit the annotation."""
-
-    count: int
-
-    def __init__(self):
-        self.count = 0
-
-    def halve(self) -> None:
-        self.count = 0.5
-
-
-def test_an_error_in_the_stored_state_names_the_attribute():
-    with pytest.raises(ConfigurationError, match=r"Wrong.count has another type .* got `float`"):
-        call(load(DictTable(), Wrong, checkpoint_bytes=1), "Wrong", "halve")
-
-
 class WithLock:
     def __init__(self):
         self.lock = threading.Lock()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import dataclass
 
 import pytest
 
@@ -36,13 +37,50 @@ class Dice:
 
 
 class Untyped:
-    """After a restart, its inner sets would be lists."""
+    """With PBFT, its inner sets would be lists after a restart."""
 
     def __init__(self) -> None:
         self.groups: dict = {}
 
     def join(self, group: str, person: str) -> None:
         self.groups.setdefault(group, set()).add(person)
+
+
+@dataclass
+class Team:
+    names: set[str]
+
+
+class Teams:
+    """Its results have sets inside of records and keys."""
+
+    def __init__(self) -> None:
+        self.team = Team(set())
+
+    def join(self, name: str) -> Team:
+        self.team.names.add(name)
+        return self.team
+
+    def sizes(self):
+        return [{frozenset(self.team.names): len(self.team.names)}]
+
+    def refuse(self) -> None:
+        raise ValueError(self.team)
+
+
+class Unordered(Teams):
+    def names(self) -> list[str]:
+        return list(self.team.names)
+
+
+@pytest.mark.parametrize(("engine", "cls"), [("raft", Teams), ("pbft", Teams), ("raft", Untyped)])
+def test_replicas_with_other_hashes_agree(engine, cls):
+    World(0, consensus=ENGINES[engine], workload=cls, faults=[]).run(SECOND // 5)
+
+
+def test_a_state_that_pbft_would_change_is_found():
+    with pytest.raises(SeedFailed, match=r"Untyped\.groups changes when it is stored"):
+        World(0, consensus=ENGINES["pbft"], workload=Untyped, faults=[]).run(SECOND // 5)
 
 
 class ChangingRead:
@@ -63,7 +101,7 @@ class ChangingRead:
     ("cls", "reason"),
     [
         (Dice, "not deterministic"),
-        (Untyped, "Untyped.groups is .* after a restart: annotate its type"),
+        (Unordered, "in a process with other hashes|not deterministic"),
         (ChangingRead, "a read changes the object"),
     ],
 )

@@ -2,7 +2,9 @@
 
 - `node`        the member, and the objects as the program sees them;
 - `blocking`    the same for threads;
-- `definition`  the methods and the state of a replicated class;
+- `definition`  the methods of a replicated class, with their results and exceptions;
+- `state`       the stored attributes of an object;
+- `order`       the same order of sets on all members;
 - `objects`     the objects on one member: calls, checkpoints, and errors in methods;
 - `calls`       requests with all calls of a turn, which are executed once.
 """

@@ -17,8 +17,6 @@ from itertools import accumulate
 from operator import itemgetter
 from typing import Any, Final, Protocol
 
-import msgspec
-
 from ostraka.database import error_messages
 from ostraka.database.commands import (
     Calls,
@@ -31,8 +29,8 @@ from ostraka.database.commands import (
     SessionBegun,
     decode_reply,
 )
-from ostraka.embed.definition import Definition, Method, encode, error_of
-from ostraka.embed.objects import ReplicatedObjects, decode_replies
+from ostraka.embed.definition import Definition, Method, encode, error_of, failure_of, fits_future
+from ostraka.embed.objects import EXACT, EXACT_VERSION, ReplicatedObjects, decode_replies
 from ostraka.errors import (
     NotExecuted,
     OstrakaError,
@@ -116,6 +114,7 @@ class CallQueue:
         self._requests: Final[dict[int, _Request]] = {}  # Unanswered requests by number, the oldest first.
         self._reads: Final[dict[_Request, None]] = {}  # Unanswered reads, the oldest first.
         self._alarm_is_set = False
+        self._is_exact = False  # True once the cluster has `EXACT_VERSION`.
 
     def call(self, call: Call) -> None:
         """Let all replicas execute a method. Raises NotExecuted."""
@@ -219,7 +218,10 @@ class CallQueue:
         if not request.session:
             self._register()
             return
-        calls = b"".join((ARRAY, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
+        if not self._is_exact and not self._group.certified:
+            self._is_exact = self._group.query(ReadStatus()).cluster_version >= EXACT_VERSION
+        head = EXACT + ARRAY if self._is_exact else ARRAY
+        calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
         acked = next(iter(self._requests)) - 1
         request.attempts += 1
         self._group.propose(
@@ -348,7 +350,8 @@ class CallQueue:
             try:
                 promise.set_result(self._read_now(definition, method, encoded))
             except Exception as raised:  # noqa: BLE001
-                promise.set_exception(raised)
+                fits = fits_future(type(raised))
+                promise.set_exception(raised if fits else error_of(definition, method, failure_of(raised)))
 
 
 def _fitting(calls: list[Call], is_first: bool) -> int:
@@ -363,7 +366,7 @@ def _deliver(calls: list[Call], payload: bytes) -> None:
     """Give each caller its result or exception."""
     method = calls[0][1]
     if len(set(map(_METHOD, calls))) == 1:  # Then all results have the same type.
-        with contextlib.suppress(msgspec.ValidationError):
+        with contextlib.suppress(Exception):  # Then the loop below finds the result that does not fit.
             same = method.decode_replies(payload)
             if not same.failures:
                 for (_, _, _, promise), result in zip(calls, same.results, strict=True):
@@ -379,7 +382,7 @@ def _deliver(calls: list[Call], payload: bytes) -> None:
             continue
         try:
             promise.set_result(method.decode_result(encoded))
-        except msgspec.ValidationError as error:
+        except Exception as error:  # noqa: BLE001 - decoding runs the user's `__post_init__`.
             promise.set_exception(
                 TypeError(f"{method.full_name} was executed, but its result does not fit its annotation: {error}")
             )

@@ -1,22 +1,27 @@
 """Definitions of replicated classes: their methods become commands, and the attributes of an object are its state.
 
 All values are encoded with msgpack. Annotations tell the types to decode. Without one, an argument or a result must be
-plain data (numbers, strings, bytes, lists, dicts), and an attribute has the type of its initial value.
+plain data (numbers, strings, bytes, lists, dicts).
 """
 
 from __future__ import annotations
 
 import builtins
+import contextlib
 import inspect
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from types import FunctionType
-from typing import Any, Final, Generic, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, Generic, TypeVar, get_type_hints
 
 import msgspec
 
-from ostraka.errors import ConfigurationError, NewerFormat, Refused
+from ostraka.embed.order import declares_set, in_order
+from ostraka.embed.state import StateFormat
+from ostraka.errors import ConfigurationError, Refused
+from ostraka.model.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
+from ostraka.model.tagged import LARGEST, SMALLEST
 
 F = TypeVar("F", bound=Callable[..., Any])
 R = TypeVar("R")
@@ -24,12 +29,10 @@ R = TypeVar("R")
 encode: Final = msgspec.msgpack.Encoder().encode
 
 _CONSTANTS: Final = {type(None), bool, float}
-_SMALLEST, _LARGEST = -(1 << 63), (1 << 64) - 1  # The integers that can be encoded.
+_SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.
-_PLAIN: Final = (type(None), bool, int, float, str, bytes, list, dict)
 _READS: Final = "__ostraka_reads__"  # The attribute that marks methods as reads.
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+(?=>)")  # In the text of an object, such as <Car object at 0x7f01>.
-_decode_attributes: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def read(method: F) -> F:
@@ -51,13 +54,6 @@ class Replies(msgspec.Struct, Generic[R], frozen=True, array_like=True, gc=False
 
     results: list[R]  # One for each call. A failed one has None.
     failures: dict[int, Failed]  # The exceptions, by the positions of their calls.
-
-
-class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The encoded state of one object. `version`: the `state_version` of the class that wrote it."""
-
-    version: int
-    state: msgspec.Raw
 
 
 class Method:
@@ -97,18 +93,24 @@ class Method:
         self.decode_replies: Final[Callable[[bytes], Replies[Any]]] = msgspec.msgpack.Decoder(
             Replies[result]  # type: ignore[valid-type]
         ).decode
-        self._returns_sets: Final = _has_set(hints.get("return"))
+        self._returns_sets: Final = declares_set(hints.get("return"))
 
-    def encode_result(self, result: Any) -> Any:
+    def encode_result(self, result: Any, is_exact: bool = True) -> Any:
         """Encode a result, with the items of sets in an order that is the same on all replicas.
 
-        Constants are returned unchanged: they are encoded later, with the other results.
+        Constants are returned unchanged: they are encoded later, with the other results. `is_exact`: see `in_order`.
         """
         kind = type(result)
-        if kind in _CONSTANTS or (kind is int and _SMALLEST <= result <= _LARGEST):
+        if kind in _CONSTANTS or (kind is int and SMALLEST <= result <= LARGEST):
             return result
-        in_order = self._returns_sets or isinstance(result, set | frozenset)
-        return msgspec.Raw(encode(_in_order(result) if in_order else result))
+        try:
+            is_flat = kind in SCALARS or (kind in _SEQUENCES and SCALARS.issuperset(map(type, result)))
+            if not is_flat and Shape(result).has_sets:
+                result = in_order(result, is_exact, self._returns_sets or isinstance(result, set | frozenset))
+        except TooDeep as error:
+            if is_exact:  # Where encoding fails would depend on the stack, which differs between replicas.
+                raise ValueError(f"the result of {self.full_name} can't be returned: {error}") from None
+        return msgspec.Raw(encode(result))
 
     def encode_call(self, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> bytes:
         """Encode a call. Raises TypeError if the arguments don't fit the method."""
@@ -119,8 +121,12 @@ class Method:
         try:
             encoded = encode((self.key, arguments))
             if not self._fits(*arguments):
+                if len(encoded) > MAX_DEPTH:  # Each level has a byte at least.
+                    Shape(arguments)
                 self._decode_call(encoded)  # This finds wrong types before the call is sent to the replicas.
-        except (TypeError, msgspec.ValidationError, OverflowError) as error:
+        except RecursionError:
+            raise TypeError(f"{self.full_name}: an argument is nested more than {MAX_DEPTH} levels deep") from None
+        except (TypeError, ValueError, msgspec.DecodeError, OverflowError) as error:
             raise TypeError(f"{self.full_name}: {error}") from None
         return encoded
 
@@ -151,16 +157,14 @@ def _never(*arguments: Any) -> bool:
     return False
 
 
-class Definition:
+class Definition(StateFormat):
     """A replicated class, under the name that the log and the snapshots use for its object."""
 
     def __init__(self, cls: Any, name: str = "") -> None:
         """Raises ConfigurationError if objects of the class can't be replicated."""
         if not isinstance(cls, type):
             raise ConfigurationError(f"only a class can be replicated, not {cls!r}")
-        self.cls: Final[Any] = cls
         self.name: Final = name or cls.__name__
-        self.version: Final[int] = getattr(cls, "state_version", 1)
         functions = {
             each: function
             for owner in reversed(cls.__mro__[:-1])
@@ -174,111 +178,46 @@ class Definition:
             raise ConfigurationError(f"{cls.__name__} has no public methods that could be called")
         if "at" in self.methods:
             raise ConfigurationError(f"{cls.__name__}.at needs another name: `at` chooses the level of reads")
-        first = self._attributes(cls())
-        hints = get_type_hints(cls, include_extras=True)
-        kinds = {each: type(value) for each, value in first.items() if type(value) not in _PLAIN}
-        self._decoders: Final = {
-            each: msgspec.msgpack.Decoder(hint).decode for each, hint in {**kinds, **hints}.items() if each in first
-        }
-        self._with_sets: Final = [each for each, hint in {**kinds, **hints}.items() if each in first and _has_set(hint)]
-        self.initial: Final = self.snapshot(cls())
-        self.require_same(cls(), self.restore(self.initial))
-
-    def snapshot(self, instance: Any) -> Snapshot:
-        """Encode the state of an object. Raises ConfigurationError if an attribute can't be stored."""
-        attributes = self._encodable(instance)
-        try:
-            return Snapshot(self.version, msgspec.Raw(encode(attributes)))
-        except (TypeError, OverflowError):
-            for name, value in attributes.items():
-                try:
-                    encode(value)
-                except (TypeError, OverflowError) as error:
-                    raise ConfigurationError(
-                        f"{self.cls.__name__}.{name} can't be stored: {error}; keep only data in the object"
-                    ) from None
-            raise
-
-    def restore(self, snapshot: Snapshot) -> Any:
-        """Create an object with this state. Raises NewerFormat if a newer version of the class has written it."""
-        if snapshot.version > self.version:
-            raise NewerFormat(
-                f"version {snapshot.version} of {self.cls.__name__} has written this state, and this program has "
-                f"version {self.version}: start the newer program; nothing was changed"
-            )
-        state: Any = snapshot.state
-        if snapshot.version < self.version:
-            state = encode(self.cls.upgrade_state(msgspec.msgpack.decode(state), snapshot.version))
-        instance = self.cls.__new__(self.cls)
-        attributes = {name: self._decode_attribute(name, value) for name, value in _decode_attributes(state).items()}
-        if hasattr(instance, "__setstate__"):
-            instance.__setstate__(attributes)
-        else:
-            vars(instance).update(attributes)
-        return instance
-
-    def _decode_attribute(self, name: str, value: msgspec.Raw) -> Any:
-        try:
-            return self._decoders.get(name, msgspec.msgpack.decode)(value)
-        except msgspec.ValidationError as error:
-            raise ConfigurationError(
-                f"{self.cls.__name__}.{name} has another type than its annotation or its initial value: {error}"
-            ) from None
-
-    def require_same(self, instance: Any, restored: Any) -> None:
-        """Raise ConfigurationError if an object differs from the one that was restored from its state."""
-        before, after = self._attributes(instance), self._attributes(restored)
-        for name, value in before.items():
-            if type(value) is not type(after.get(name)) or value != after[name]:
-                raise ConfigurationError(
-                    f"{self.cls.__name__}.{name} is {value!r}, but {after.get(name)!r} after a restart: annotate its "
-                    "type in the class, such as `members: set[str]`"
-                )
-
-    def _encodable(self, instance: Any) -> dict[str, Any]:
-        """The attributes, with the items of sets in an order that is the same on all replicas."""
-        attributes = self._attributes(instance)
-        return attributes | {each: _in_order(attributes[each]) for each in self._with_sets if each in attributes}
-
-    def _attributes(self, instance: Any) -> dict[str, Any]:
-        state = instance.__getstate__()
-        if state is not None and not isinstance(state, dict):
-            raise ConfigurationError(f"{self.cls.__name__} must not have __slots__, unless __getstate__ returns a dict")
-        return state or {}
+        super().__init__(cls)
 
 
-def _has_set(hint: Any) -> bool:
-    return hint in (set, frozenset) or get_origin(hint) in (set, frozenset) or any(map(_has_set, get_args(hint)))
+def failure_of(error: BaseException, is_exact: bool = True) -> Failed:
+    """Describe an exception for the caller, without anything that differs between replicas. This never fails.
 
-
-def _in_order(value: Any) -> Any:
-    """Replace the sets in lists and dicts by sorted lists."""
-    if isinstance(value, set | frozenset):
-        return sorted(map(_in_order, value), key=encode)
-    if isinstance(value, dict):
-        return {key: _in_order(each) for key, each in value.items()}
-    return [_in_order(each) for each in value] if isinstance(value, list | tuple) else value
-
-
-def failure_of(error: Exception) -> Failed:
-    """Describe an exception for the caller, without anything that differs between replicas."""
+    `is_exact`: see `in_order`.
+    """
+    arguments, message = None, ""
     try:
-        plain = _in_order([_ADDRESS.sub("", each) if isinstance(each, str) else each for each in error.args])
-        arguments = msgspec.Raw(encode(plain))
-        message = str(error if plain == [*error.args] else Exception(*plain))
-    except (TypeError, OverflowError):
-        arguments, message = msgspec.Raw(encode(None)), str(error)
-    return Failed(type(error).__name__, _ADDRESS.sub("", message), arguments)
+        has_sets = Shape(error.args).has_sets
+        plain = [_ADDRESS.sub("", each) if isinstance(each, str) else each for each in error.args]
+        plain = in_order([_printable(each) if type(each) is str else each for each in plain], is_exact, True)
+        with contextlib.suppress(TypeError, OverflowError, UnicodeEncodeError):
+            arguments = encode(plain)
+        is_unchanged = plain == [*error.args] or (arguments is None and not (has_sets and is_exact))
+        message = str(error if is_unchanged else Exception(*plain))
+    except MemoryError:
+        raise
+    except Exception:  # noqa: BLE001 - this runs the user's `__str__`, and `str` refuses huge numbers.
+        message = "(it has no text)"
+    return Failed(type(error).__name__, _printable(_ADDRESS.sub("", message)), msgspec.Raw(arguments or encode(None)))
+
+
+def _printable(text: str) -> str:
+    """Escape the surrogates of a text, which UTF-8 lacks."""
+    return text.encode(errors="backslashreplace").decode()
 
 
 def error_of(definition: Definition, method: Method, failed: Failed) -> Exception:
     """The exception that a method has raised. Its class must be built-in, or belong to the module of the method."""
     module = sys.modules.get(definition.cls.__module__)
     kind = getattr(module, failed.type, None) or getattr(builtins, failed.type, None)
-    arguments = msgspec.msgpack.decode(failed.arguments)
-    if arguments is not None and isinstance(kind, type) and issubclass(kind, Exception):
-        try:
-            return kind(*arguments)
-        except TypeError:
-            pass  # The class has other parameters than `args`.
+    if isinstance(kind, type) and fits_future(kind):
+        with contextlib.suppress(Exception):  # There are no `args`, or the class has other parameters.
+            error: Exception = kind(*msgspec.msgpack.decode(failed.arguments))
+            return error
     return Refused(f"{method.full_name} has raised {failed.type}: {failed.message}; the state is unchanged")
+
+
+def fits_future(kind: type) -> bool:
+    """True if a future can raise this exception in its caller's task, without ending the event loop."""
+    return issubclass(kind, Exception) and not issubclass(kind, StopIteration)

@@ -4,7 +4,7 @@ The table has a checkpoint of all objects, and a journal of the calls since then
 repeats the calls. A checkpoint is written when the journal is several times as large as the last checkpoint, so its
 cost per call is constant. It also replaces the objects with restored ones, whose sets may have another order. So all
 members must write it after the same log entry, and only a new command version may change the rule
-(`_is_checkpoint_due`).
+(`_is_checkpoint_due`). If an object can't be stored, no checkpoint is written, and the journal keeps its state.
 
 If a method raises, the object is restored from its last saved state, and the calls since then are repeated. So the
 state is a function of the log alone, if the methods are deterministic. If they are not, the replies of the members
@@ -18,6 +18,8 @@ same version. There a checkpoint is written when the journal is as large as the 
 
 from __future__ import annotations
 
+import logging
+import sys
 from collections.abc import Callable, Sequence
 from types import MethodType
 from typing import Annotated, Any, Final, Union
@@ -26,8 +28,9 @@ from zlib import crc32
 import msgspec
 
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.definition import Definition, Failed, Replies, Snapshot, encode, failure_of
-from ostraka.errors import NewerFormat
+from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
+from ostraka.embed.state import Snapshot
+from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.ids import Index
 
 CHECKPOINT_BYTES: Final = 256 << 10  # Minimum size of the journal at which a checkpoint is written.
@@ -38,11 +41,20 @@ LONG_JOURNAL_RATIO: Final = 8  # The size of a long journal, relative to the che
 LONG_JOURNAL_BYTES: Final = 16 << 20  # Maximum size of a long journal. A start repeats its calls in about 0.1 s.
 LONG_JOURNAL_ENTRIES: Final = 1_000  # Maximum log entries in a long journal. A checkpoint deletes a row for each.
 
+EXACT_VERSION: Final = 12  # The first command version in which storing an object never changes it.
+EXACT: Final = b"\xc1"
+"""Begins the lists of calls since `EXACT_VERSION`, so that each call of a journal is repeated by its own rules."""
+
+TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
+MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as this size at least.
+
 _CHECKSUM: Final = b"w"
 _NO_CALLS: Final = Annotated[list[None], msgspec.Meta(max_length=0)]
 
 decode_replies: Final = msgspec.msgpack.Decoder(Replies[msgspec.Raw]).decode
 _decode_checkpoint: Final = msgspec.msgpack.Decoder(dict[str, Snapshot]).decode
+
+log = logging.getLogger("ostraka.server")
 
 
 class ReplicatedObject:
@@ -53,12 +65,28 @@ class ReplicatedObject:
         self.value: Any = definition.restore(saved)
         self.saved = saved
         self.saved_at = (0, 0)  # The list of calls, and the position in it, that follow the saved state.
+        self.failed: Final[set[tuple[int, int]]] = set()  # The positions of the failed calls since then.
+        self._is_reported = False
 
-    def save(self, position: tuple[int, int]) -> Snapshot:
-        """Encode the state, and continue with an object that was restored from it, as after a restart."""
-        self.saved, self.saved_at = self.definition.snapshot(self.value), position
-        self.value = self.definition.restore(self.saved)
-        return self.saved
+    def stored(self, is_exact: bool, is_trial: bool = False) -> tuple[Snapshot, Any] | None:
+        """The encoded state, and an object that was restored from it. None: it can't be stored, which is logged."""
+        definition = self.definition
+        try:
+            saved = (definition.require_same if is_trial else definition.snapshot)(self.value, is_exact)
+            return saved, definition.restore(saved)
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - this runs the user's `__getstate__` and `__setstate__`.
+            if not self._is_reported:
+                self._is_reported = True
+                reason = error if isinstance(error, ConfigurationError) else failure_of(error)
+                log.error("the replicated object %s needs a correction: %s", definition.name, reason)
+            return None
+
+    def continue_with(self, stored: tuple[Snapshot, Any], position: tuple[int, int]) -> None:
+        """Continue with a result of `stored`, as after a restart."""
+        (self.saved, self.value), self.saved_at = stored, position
+        self.failed.clear()
 
 
 class ReplicatedObjects:
@@ -73,12 +101,17 @@ class ReplicatedObjects:
     ) -> None:
         """Restore the objects. Raises NewerFormat if a newer version of a class has written them."""
         self._checkpoint_bytes: Final = checkpoint_bytes
+        self._certified: Final = certified
         self._journal_ratio: Final = 1 if certified else 2  # The size of a full journal, relative to the checkpoint.
         self._compared: Final = table
         self._table: Final = table if certified else table.table
         prefix = b"w" if certified else b"\0w"
         self._checkpoint_rows: Final = (prefix + b"c", prefix + b"d")
         self._journal_rows: Final = (prefix + b"j", prefix + b"k")  # `database.call_journal` writes them, too.
+        self._postponed_row: Final = (
+            prefix + b"p"
+        )  # After a failed checkpoint: the journal's size for the next attempt.
+        self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
         self._executed: list[bytes] = []  # The calls of the present log entry.
         self.checksum = int.from_bytes(table.get(_CHECKSUM) or b"", "big")  # The checksum of all replies.
         self._journal_size = 0
@@ -87,13 +120,14 @@ class ReplicatedObjects:
         stored = b"".join([row for _, row in rows])
         del rows  # The rows may be large. Their memory is freed before the objects are decoded.
         self._checkpoint_size = len(stored)
+        self._trial_bytes = len(stored)
         self._others = _decode_checkpoint(stored) if stored else {}  # Objects that this program does not have.
         self.objects: Final = {
             each.name: ReplicatedObject(each, self._others.pop(each.name, each.initial)) for each in definitions
         }
         methods = [(each, method) for each in self.objects.values() for method in each.definition.methods.values()]
         self._methods: Final = {method.call_type: (each, method) for each, method in methods}
-        self._decode: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
+        self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
             list[Union[tuple(self._methods)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
         self._journal: Final[list[bytes]] = []  # The lists of calls since the last checkpoint.
@@ -110,16 +144,29 @@ class ReplicatedObjects:
         self.checksum = crc32(replies, self.checksum)
         return replies
 
+    def _decode(self, encoded: bytes) -> list[Any]:
+        calls = encoded if self._certified else encoded.removeprefix(EXACT)  # PBFT clusters stay at version 1.
+        try:
+            return self._decode_calls(calls)
+        except RecursionError:  # Older programs send all that their stack can encode, and this one may be deeper.
+            limit = sys.getrecursionlimit()
+            sys.setrecursionlimit(2 * limit)
+            try:
+                return self._decode_calls(calls)
+            finally:
+                sys.setrecursionlimit(limit)
+
     def _execute(self, encoded: bytes) -> Replies[Any]:
         try:
             calls = self._decode(encoded)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise NewerFormat(
                 "another program of this cluster has called a method that this one does not have, or with other "
                 f"arguments ({error}): start the same program as there, or choose another data directory; nothing was "
                 "changed"
             ) from error
         self._journal.append(encoded)
+        is_exact = encoded.startswith(EXACT)
         results: list[Any] = []
         failures: dict[int, Failed] = {}
         unchanged: list[Any] = []  # The calls, decoded again after a failure: methods may change their arguments.
@@ -131,33 +178,34 @@ class ReplicatedObjects:
                 execute, encode_result = MethodType(method.function, target.value), method.encode_result
             try:
                 result = execute(*call.arguments)
-                results.append(None if result is None else encode_result(result))
-            except MemoryError:  # Other replicas may have enough. So this one ends, and repeats the call later.
+                results.append(None if result is None else encode_result(result, is_exact))
+            except (MemoryError, KeyboardInterrupt):  # Only this replica has them. It ends, and repeats the call later.
                 raise
-            except Exception as error:  # noqa: BLE001
+            except BaseException as error:  # noqa: BLE001 - `sys.exit` in a method would end all members.
                 unchanged = unchanged or self._decode(encoded)
                 self._undo(target, unchanged, len(results))
-                failures[len(results)] = failure_of(error)
+                if (stored := target.stored(is_exact)) is not None:
+                    target.continue_with(stored, (len(self._journal) - 1, len(results) + 1))
+                else:
+                    target.failed.add((len(self._journal) - 1, len(results)))
+                    unchanged = []  # The next failure repeats the same calls.
+                failures[len(results)] = failure_of(error, is_exact)
                 results.append(None)
                 kind = None  # The object was replaced.
         return Replies(results, failures)
 
     def _undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> None:
-        """Restore the state of an object before a failed call: its position in the `present` list of calls.
-
-        All calls of the object since its last saved state have succeeded, because each failure saves the state.
-        """
+        """Restore the state of an object before a failed call: its position in the `present` list of calls."""
         target.value = target.definition.restore(target.saved)
         number, start = target.saved_at
         while number < len(self._journal):
             is_present = number == len(self._journal) - 1
             calls = present[start:failed] if is_present else self._decode(self._journal[number])[start:]
-            for call in calls:
+            for position, call in enumerate(calls, start):
                 owner, method = self._methods[type(call)]
-                if owner is target:
+                if owner is target and (number, position) not in target.failed:
                     method.function(target.value, *call.arguments)
             number, start = number + 1, 0
-        target.save((len(self._journal) - 1, failed + 1))
 
     def end_entry(self, index: Index, version: int) -> None:
         if not self._executed:
@@ -169,21 +217,35 @@ class ReplicatedObjects:
         self._compared.put(_CHECKSUM, self.checksum.to_bytes(4, "big"))
         self._journal_size += len(row)
         if self._is_checkpoint_due(version):
-            self._write_checkpoint()
+            self._write_checkpoint(version >= EXACT_VERSION)
+        elif self._trial_bytes < TRIAL_BYTES:  # Small programs write no checkpoint, and must see their mistakes, too.
+            for each in self.objects.values():
+                stored = each.stored(version >= EXACT_VERSION, is_trial=True)
+                self._trial_bytes += max(len(row), len(stored[0].state) if stored else 0, MIN_TRIAL_BYTES)
 
     def _is_checkpoint_due(self, version: int) -> bool:
         full = max(self._checkpoint_bytes, self._journal_ratio * self._checkpoint_size)
         if version >= LONG_JOURNAL_VERSION and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self._checkpoint_size, LONG_JOURNAL_BYTES))
-        return self._journal_size >= full
+        return self._journal_size >= max(full, self._postponed)
 
-    def _write_checkpoint(self) -> None:
+    def _write_checkpoint(self, is_exact: bool) -> None:
+        stored = {name: found for name, each in self.objects.items() if (found := each.stored(is_exact)) is not None}
+        if len(stored) < len(self.objects):
+            self._postponed = 2 * self._journal_size
+            self._table.put(self._postponed_row, self._postponed.to_bytes(8, "big"))
+            return
+        if self._postponed:
+            self._postponed = 0
+            self._table.delete(self._postponed_row)
+        for name, each in self.objects.items():
+            each.continue_with(stored[name], (0, 0))
         for key in (*self._journal_keys, *self._checkpoint_keys):
             self._table.delete(key)
         self._journal.clear()
         self._journal_keys.clear()
         self._checkpoint_keys.clear()
-        checkpoint = encode(self._others | {name: each.save((0, 0)) for name, each in self.objects.items()})
+        checkpoint = encode(self._others | {name: each.saved for name, each in self.objects.items()})
         for number, start in enumerate(range(0, len(checkpoint), ROW_BYTES)):
             key = self._checkpoint_rows[0] + number.to_bytes(4, "big")
             self._table.put(key, checkpoint[start : start + ROW_BYTES])

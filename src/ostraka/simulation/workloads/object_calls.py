@@ -4,6 +4,7 @@ It runs the production code from the caller's queue to the object. The checks:
 
 - Each call is executed at most once; an answered one exactly once, and a refused one never.
 - All members return the same results as a second execution, and have the same state at the end.
+- Processes with other hashes of strings get the same results and the same state.
 - A call that begins after the answer to another one is executed after it, and a read sees all answered calls.
 
 The class may have a static method `simulate(dice)`, which returns the next call as a tuple: the name of a method, and
@@ -20,17 +21,16 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec import Raw, inspect, msgpack
 
 from ostraka.database import commands
-from ostraka.database.digest import TrackedTable
 from ostraka.embed.calls import COMMAND_VERSION_NEEDED, Call, CallQueue
 from ostraka.embed.definition import Definition, encode, error_of
-from ostraka.embed.objects import ReplicatedObjects, decode_replies
+from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.simulation.judges import hash_orders
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -100,8 +100,8 @@ class ObjectCalls:
         self._called = 0
         self._known = 0  # The highest position of an answered call.
         self._is_over = False
-        table = TrackedTable(MemoryStore(lambda callback: callback()).table(b""))
-        self._reference: Final = ReplicatedObjects([self._definition], table, False)
+        self._reference: Final = hash_orders.new_replica(self._definition)
+        self._executed: Final[list[tuple[bytes, bytes, list[Call]]]] = []  # Each request's payload, replies and calls.
         self._position = 0  # The number of calls that the reference has executed.
         self._position_of: Final = {self._reference.checksum: 0}  # By the checksum of all replies up to there.
         world.make_application = partial(ReplicatedObjects, [self._definition], checkpoint_bytes=CHECKPOINT_BYTES)
@@ -143,12 +143,18 @@ class ObjectCalls:
         for node in self._world.nodes:
             group = self._world.members[node].group
             assert group is not None, "all nodes are running"
-            state = self._state(group)
-            found = self._definition.snapshot(state.objects[self._definition.name].value)
+            found = self._definition.snapshot(self._state(group).objects[self._definition.name].value)
             assert encode(found) == encode(expected), (
                 f"the object of n{node} differs from a second execution: a method is not deterministic, or a read "
                 "changes the object"
             )
+        for replies, state in hash_orders.execute(self._definition.cls, [each[0] for each in self._executed]):
+            reason = "in a process with other hashes: don't use the order of a set, or `hash`"
+            for (_, own, calls), other in zip(self._executed, replies, strict=True):
+                assert own == other, (
+                    f"{', '.join(str(call[3]) for call in calls)} returned {own!r}, but {other!r} {reason}"
+                )
+            assert state == encode(expected), f"the object has another state {reason}"
 
     # Calls.
 
@@ -193,7 +199,8 @@ class ObjectCalls:
         expected = decode_replies(self._reference.execute(calls.payload))
         found = decode_replies(payload)
         sent = self._sent[request.client, request.number]
-        for place, executed in enumerate(msgpack.decode(calls.payload, type=list[Raw])):
+        self._executed.append((calls.payload, payload, sent))
+        for place, executed in enumerate(msgpack.decode(calls.payload.removeprefix(EXACT), type=list[Raw])):
             definition, method, encoded, promise = sent[place]
             call = cast(SimulatedCall, promise)
             self._position += 1
@@ -212,7 +219,7 @@ class ObjectCalls:
                 error_of(definition, method, failed) if failed else method.decode_result(expected.results[place])
             )
         instance = self._reference.objects[self._definition.name].value
-        self._definition.require_same(instance, self._definition.restore(self._definition.snapshot(instance)))
+        self._definition.require_same(instance, calls.payload.startswith(EXACT))
         self._position_of[self._reference.checksum] = self._position
 
     def _answered(self, call: SimulatedCall) -> None:

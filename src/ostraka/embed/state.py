@@ -1,0 +1,214 @@
+"""The stored state of a replicated object: a dict with its attributes, in msgpack.
+
+An attribute is decoded by its annotation in the class, or by the type of its initial value, or as plain data. If that
+would not give the same value again, it is stored in the slower tagged encoding (`model.tagged`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+from collections.abc import Callable, Iterator
+from typing import Any, Final, get_type_hints
+
+import msgspec
+
+from ostraka.embed.order import declares_set, in_order
+from ostraka.errors import ConfigurationError, NewerFormat
+from ostraka.model.shapes import Shape
+from ostraka.model.tagged import decode_tagged, encode_tagged
+
+_TAGGED: Final = ""  # The key of the tagged attributes. They are encoded together, because they may share parts.
+_PLAIN: Final = (type(None), bool, int, float, str, bytes, list, dict)
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_attributes: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+
+
+class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The encoded state of one object. `version`: the `state_version` of the class that wrote it."""
+
+    version: int
+    state: msgspec.Raw
+
+
+class StateFormat:
+    """Converts the objects of a class to snapshots, and back."""
+
+    def __init__(self, cls: Any) -> None:
+        """Raises ConfigurationError if the initial state can't be stored."""
+        self.cls: Final[Any] = cls
+        self.version: Final[int] = getattr(cls, "state_version", 1)
+        # Mutable data in the class body, such as `items = {}`. Each object gets a copy, which is stored if it changes.
+        self._defaults: Final = _defaults_of(cls)
+        instance = _create(cls, {name: copy.deepcopy(getattr(cls, name)) for name in self._defaults})
+        first = self._attributes(instance)
+        hints = {name: type(value) for name, value in first.items() if type(value) not in _PLAIN}
+        hints |= {name: hint for name, hint in get_type_hints(cls, include_extras=True).items() if name in first}
+        self._with_sets: Final = {name for name, hint in hints.items() if declares_set(hint)}
+        self._decoders: Final[dict[str, msgspec.msgpack.Decoder[Any]]] = {}
+        for name, hint in hints.items():
+            with contextlib.suppress(TypeError):  # msgspec lacks this type, so the attribute will be tagged.
+                self._decoders[name] = msgspec.msgpack.Decoder(hint)
+        self.initial: Final = self.snapshot(instance)
+
+    def snapshot(self, instance: Any, is_exact: bool = True) -> Snapshot:
+        """Encode the state of an object. Raises ConfigurationError if an attribute can't be stored.
+
+        Unless `is_exact`, an attribute is tagged only if members before command version 12 fail to store it. Others
+        change as they do on those members: see `require_same`.
+        """
+        attributes = self._attributes(instance)
+        shapes = {}
+        for name, value in attributes.items():
+            with self._storing(name):
+                shapes[name] = Shape(value)
+        shared = _sharing(shapes) if is_exact else set()
+        stored: dict[str, Any] = {}
+        tagged = {}
+        for name, value in attributes.items():
+            if name not in shared and self._is_default(name, value, shapes[name]):
+                continue
+            encoded = None if name in shared or name == _TAGGED else self._untagged(name, value, shapes[name], is_exact)
+            if encoded is None:
+                tagged[name] = value
+            else:
+                stored[name] = msgspec.Raw(encoded)
+        if tagged:
+            stored[_TAGGED] = self._tagged(tagged)
+        return Snapshot(self.version, msgspec.Raw(_encode(stored)))
+
+    def restore(self, snapshot: Snapshot) -> Any:
+        """Create an object with this state. Raises NewerFormat if a newer version of the class has written it."""
+        if snapshot.version > self.version:
+            raise NewerFormat(
+                f"version {snapshot.version} of {self.cls.__name__} has written this state, and this program has "
+                f"version {self.version}: start the newer program; nothing was changed"
+            )
+        stored = _decode_attributes(snapshot.state)
+        try:
+            encoded = stored.pop(_TAGGED, None)
+            tagged = {} if encoded is None else decode_tagged(msgspec.msgpack.decode(encoded), self.cls.__module__)
+        except TypeError as error:
+            raise ConfigurationError(f"the state of {self.cls.__name__} can't be restored: {error}") from None
+        if snapshot.version < self.version:
+            old = {name: msgspec.msgpack.decode(value) for name, value in stored.items()} | tagged
+            new = self.cls.upgrade_state(old, snapshot.version)
+            attributes = {name: self._typed(name, self._convert, value) for name, value in new.items()}
+        else:
+            attributes = {name: self._typed(name, self._decode, value) for name, value in stored.items()} | tagged
+        instance = self.cls.__new__(self.cls)
+        for name, value in self._defaults.items():
+            if name not in attributes or hasattr(instance, "__setstate__"):
+                vars(instance)[name] = copy.deepcopy(value)
+        if hasattr(instance, "__setstate__"):
+            instance.__setstate__(attributes)
+        else:
+            vars(instance).update(attributes)
+        return instance
+
+    def require_same(self, instance: Any, is_exact: bool) -> Snapshot:
+        """As `snapshot`, but also raises ConfigurationError if the object would change."""
+        snapshot = self.snapshot(instance, is_exact)
+        if not is_exact and _TAGGED in (exact := _decode_attributes(self.snapshot(instance).state)):
+            for name in _decode_attributes(snapshot.state):
+                if name not in exact:
+                    raise ConfigurationError(
+                        f"{self.cls.__name__}.{name} changes when it is stored, with PBFT or beside older members: "
+                        "annotate its type in the class, such as `members: set[str]`, and share no list or dict in it"
+                    )
+        return snapshot
+
+    def _is_default(self, name: str, value: Any, shape: Shape) -> bool:
+        """True if an attribute need not be stored. So a constant follows the program, when that changes."""
+        if name not in self._defaults or hasattr(self.cls, "__setstate__"):
+            return False
+        default = self._defaults[name]
+        # Dicts are equal in any order, so their texts are compared, too. The order of a set may differ by chance.
+        return shape.is_restored(value, default) and (shape.has_sets or repr(value) == repr(default))
+
+    def _untagged(self, name: str, value: Any, shape: Shape, is_exact: bool) -> bytes | None:
+        """Encode an attribute without its types. None: it could not be restored from that."""
+        if is_exact and not shape.is_tree:
+            return None
+        try:
+            encoded = _encode(in_order(value, is_exact, name in self._with_sets) if shape.has_sets else value)
+            restored = self._decode(name, encoded)
+            return encoded if not is_exact or shape.is_restored(value, restored) else None
+        except MemoryError:
+            raise
+        except Exception:  # noqa: BLE001 - this runs the user's `__eq__` and `__post_init__`.
+            return None
+
+    def _tagged(self, attributes: dict[str, Any]) -> bytes:
+        try:
+            return encode_tagged(attributes, self.cls.__module__)
+        except (TypeError, ValueError):
+            for name, value in attributes.items():
+                with self._storing(name):
+                    encode_tagged({name: value}, self.cls.__module__)
+            raise
+
+    @contextlib.contextmanager
+    def _storing(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except (TypeError, ValueError) as error:
+            raise ConfigurationError(f"{self.cls.__name__}.{name} can't be stored: {error}") from None
+
+    def _decode(self, name: str, encoded: Any) -> Any:
+        return self._decoders[name].decode(encoded) if name in self._decoders else msgspec.msgpack.decode(encoded)
+
+    def _convert(self, name: str, value: Any) -> Any:
+        return msgspec.convert(value, self._decoders[name].type) if name in self._decoders else value
+
+    def _typed(self, name: str, convert: Callable[[str, Any], Any], value: Any) -> Any:
+        try:
+            return convert(name, value)
+        except msgspec.ValidationError as error:
+            raise ConfigurationError(
+                f"{self.cls.__name__}.{name} has another type than its annotation or its initial value: {error}"
+            ) from None
+
+    def _attributes(self, instance: Any) -> dict[str, Any]:
+        state = instance.__getstate__()
+        if state is not None and not isinstance(state, dict):
+            raise ConfigurationError(f"{self.cls.__name__} must not have __slots__, unless __getstate__ returns a dict")
+        return state or {}
+
+
+def _sharing(shapes: dict[str, Shape]) -> set[str]:
+    """The attributes with a mutable part that another attribute has, too."""
+    mutable = {name: shape.mutable for name, shape in shapes.items() if shape.mutable}
+    seen: set[int] = set()
+    shared: set[int] = set()
+    for ids in mutable.values():
+        shared |= seen & ids
+        seen |= ids
+    return {name for name, ids in mutable.items() if not shared.isdisjoint(ids)}
+
+
+def _defaults_of(cls: Any) -> dict[str, Any]:
+    """The mutable data in the body of a class that `__init__` does not replace, with their values after it."""
+    if not cls.__dictoffset__:
+        return {}
+    body = {name: value for owner in reversed(cls.__mro__) for name, value in vars(owner).items() if name[:2] != "__"}
+    copies = {name: copy.deepcopy(value) for name, value in body.items() if _is_mutable_data(value)}
+    attributes = vars(_create(cls, copies)) if copies else {}
+    return {name: value for name, value in copies.items() if attributes.get(name) is value and _is_mutable_data(value)}
+
+
+def _is_mutable_data(value: Any) -> bool:
+    with contextlib.suppress(TypeError, ValueError):  # For example, it contains a lock.
+        shape = Shape(value)
+        return bool(shape.mutable) and bool(value == copy.deepcopy(value))
+    return False
+
+
+def _create(cls: Any, attributes: dict[str, Any]) -> Any:
+    """A new object, which has these attributes before its `__init__`."""
+    if not attributes:
+        return cls()
+    instance = cls.__new__(cls)
+    vars(instance).update(attributes)
+    instance.__init__()
+    return instance

@@ -109,6 +109,17 @@ class Member:
         self.replica = self.alarm = None
         self.waiting.clear()
 
+    def copy_disk(self) -> tuple[SortedTable, list[Any]]:
+        """A volume snapshot."""
+        return self.flushed.copy(), list(self.records)
+
+    def restart(self, disk: tuple[SortedTable, list[Any]] | None = None) -> None:
+        """Crash, and start with the present disk or with a copy."""
+        self.crash()
+        if disk is not None:
+            self.flushed, self.records = disk
+        self.start()
+
     def flush(self) -> None:
         """Make the table durable, and release the records that it has."""
         if self.replica is not None:

@@ -210,7 +210,7 @@ def test_a_retry_is_counted_once_at_every_member():
 
 
 def test_a_retry_has_an_unknown_outcome_while_the_first_coordinator_is_away():
-    """The first coordinator has executed the request alone. Only requests with equal results may run again."""
+    """The first coordinator has executed the request alone."""
     cluster = ready(3, bucket(COUNTER, 1, 1, 1))
     cluster.divide([1], [2, 3], noticed=False)
     assert cluster.ask(1, Change(1, b"key", Add(5), request=b"id")).value == 5
@@ -221,12 +221,61 @@ def test_a_retry_has_an_unknown_outcome_while_the_first_coordinator_is_away():
     assert cluster.ask(2, retry).value == 5
 
 
+@pytest.mark.parametrize(
+    ("kind", "first", "second", "expected"),
+    [
+        (ValueType.LAST_WRITER_WINS_REGISTER, Assign(b"old"), Assign(b"new"), b"new"),
+        (SET, ChangeSet((b"x",)), ChangeSet((), (b"x",)), None),
+    ],
+)
+def test_a_late_first_attempt_undoes_no_later_write(kind, first, second, expected):
+    """Member 1 is paused, with the first attempt in its socket. The client goes on when it has a success."""
+    cluster = ready(3, bucket(kind, 2, 2, 2))
+    cluster.divide([1], [2, 3], noticed=False)
+    retry = Change(1, b"key", first, request=b"id", age=SECOND)
+    result = cluster.ask(2, retry)
+    is_done = isinstance(result, Changed)
+    assert is_done or isinstance(result, OutcomeUnknown), result
+    if is_done:
+        cluster.ask(2, Change(1, b"key", second))
+    cluster.members[1].ask(Change(1, b"key", first, request=b"id"), print)
+    cluster.heal()
+    cluster.run(5)
+    if not is_done:
+        assert isinstance(cluster.ask(2, retry), Changed)
+        cluster.ask(2, Change(1, b"key", second))
+    assert cluster.ask(3, Get(1, b"key", read=3)).value == expected
+
+
+def test_a_retry_is_not_executed_by_owners_that_have_forgotten_it_before_their_start(monkeypatch):
+    monkeypatch.setattr(retries, "MAX_REMEMBERED", 1)
+    cluster = ready(1, bucket(COUNTER, 1, 1, 1, replicas=1))
+    for name in (b"first", b"second"):
+        cluster.ask(1, Change(1, b"key", Add(1), request=name))
+    monkeypatch.undo()
+    cluster.members[1].crash()
+    cluster.members[1].start()
+    assert isinstance(cluster.ask(1, Change(1, b"key", Add(1), request=b"first", age=SECOND)), OutcomeUnknown)
+
+
+def test_a_retry_is_acknowledged_only_if_its_owners_have_the_write():
+    """Member 2 has removed a later tombstone. So it accepts the row only as the answer to a question."""
+    cluster = ready(3, bucket(SET, 1, 1, 1))
+    cluster.divide([1], [2, 3], noticed=False)
+    done = cluster.ask(1, add(b"x", request=b"id"))
+    cluster.run(0.1)
+    cluster.members[2].replica.knowledge(1, partition_of(b"key")).purged = done.seen.context
+    cluster.heal()
+    assert cluster.ask(2, add(b"x", request=b"id", age=SECOND)).value == (b"x",)
+
+
 def test_a_replica_remembers_a_limited_number_of_requests(monkeypatch):
     """It does not execute a retry of a request that it may have forgotten."""
     monkeypatch.setattr(retries, "MAX_REMEMBERED", 3)
     cluster = ready(3, bucket(COUNTER, 1, 1, 1))
     for number in range(5):
         cluster.ask(1, Change(1, b"key", Add(1), request=b"%d" % number))
+        cluster.run(0.1)
     assert isinstance(cluster.ask(1, Change(1, b"key", Add(1), request=b"0", age=SECOND)), OutcomeUnknown)
     assert cluster.ask(1, Change(1, b"key", Add(1), request=b"4", age=SECOND)).value == 5
     assert len(list(cluster.members[1].replica.data.store.scan(b"r", b"s"))) == 3
@@ -366,6 +415,7 @@ def test_a_member_whose_clock_is_wrong_does_not_decide_which_write_is_the_last()
 def test_a_replica_says_that_a_write_is_durable_only_after_its_save():
     """An `early` answer says that the write is accepted, and does not wait."""
     cluster = ready(3, bucket(SET, 1, 2, 1))
+    cluster.run(3)  # The actors are confirmed.
     sent: list = []
     cluster.send = lambda sender, receiver, data: sent.append(decode(data))
     cluster.members[1].ask(add(b"x"), print)

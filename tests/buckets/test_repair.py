@@ -518,6 +518,7 @@ def test_a_member_without_its_data_takes_no_part_in_reads(is_changing):
 def test_a_crash_before_the_save_leaves_no_trace():
     """Nobody may see a write before it is saved, because its number is given to another write after the crash."""
     cluster = ready(3, bucket(SET, 1, 1, 1))
+    cluster.run(3)  # The actors are confirmed.
     answers: list = []
     member = cluster.members[1]
     member.ask(add(b"x"), answers.append)

@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 
-from ostraka.buckets.coordination import ATTEMPT_TIMEOUT
 from ostraka.buckets.operations import Add, ChangeSet, Delete
 from ostraka.buckets.requests import Change, Changed, Found, Get, Session
 from ostraka.errors import NotExecuted, OstrakaError
@@ -46,7 +45,6 @@ class Client:
         """Send a request to any member. `then` gets its result; None: there is no answer in time."""
         self.sent += 1
         number, cluster = self.sent, self.cluster
-        self.began = cluster.now
 
         def end(result: Result | None) -> None:
             if number == self.sent:
@@ -65,7 +63,6 @@ class Sets:
         self.cluster, self.bucket = cluster, bucket
         self.added: set[Element] = set()  # These additions were acknowledged.
         self.refused: set[Element] = set()  # These additions were not executed.
-        self.repeated: set[Element] = set()  # These additions may have been executed twice.
         self.removing: set[Element] = set()  # Somebody has tried to remove these.
         self.removed: set[Element] = set()  # These removals were acknowledged.
         self.needs: dict[Element, frozenset[Element]] = {}  # The elements that each writer had seen.
@@ -76,7 +73,7 @@ class Sets:
         elements = {(key, element) for element in found}
         lost = {each for each in self.added - self.removing if each[0] == key} - elements
         assert not lost, f"{where}: these acknowledged writes were lost: {sorted(lost)}"
-        returned = elements & self.removed - self.repeated
+        returned = elements & self.removed
         assert not returned, f"{where}: these deleted elements have returned: {sorted(returned)}"
         assert not elements & self.refused, f"{where}: refused writes were executed: {elements & self.refused}"
 
@@ -110,17 +107,14 @@ class SetClient(Client):
 
     def on_added(self, element: Element, request: Change, result: Result | None) -> None:
         sets = self.sets
-        if self.cluster.now - self.began >= ATTEMPT_TIMEOUT:
-            sets.repeated.add(element)  # Another owner may have got the request, too.
         if isinstance(result, Changed):
             sets.added.add(element)
             self.check(element[0], set(result.value), result.session, element)
         elif isinstance(result, NotExecuted):
-            if element not in sets.repeated:
+            if not request.age:
                 sets.refused.add(element)
             self.count_failure()
         elif self.cluster.dice.random() < 0.7:
-            sets.repeated.add(element)
             retry = msgspec.structs.replace(request, age=request.age + CLIENT_TIMEOUT)
             self.send(retry, lambda again: self.on_added(element, retry, again))
             return
@@ -168,7 +162,7 @@ class SetClient(Client):
         self.present |= {written} if written else set()
         expected = {each for each in self.present if each[0] == key} - self.sets.removing
         assert expected <= elements, f"a session no longer sees {sorted(expected - elements)}"
-        returned = elements & self.absent - self.sets.repeated
+        returned = elements & self.absent
         assert not returned, f"a session sees deleted elements again: {sorted(returned)}"
         self.absent |= {each for each in self.present if each[0] == key} - elements
         self.present |= elements

@@ -24,12 +24,13 @@ class Plan(NamedTuple):
     crash: float = 0.0
     partition: float = 0.0
     lost_disk: float = 0.0
+    older_disk: float = 0.0
     ring_change: float = 0.0
     skew: float = 0.0
 
 
 NO_FAULTS = Plan()
-ALL_FAULTS = Plan(crash=0.1, partition=0.1, lost_disk=0.03, ring_change=0.05, skew=0.02)
+ALL_FAULTS = Plan(crash=0.1, partition=0.1, lost_disk=0.03, older_disk=0.1, ring_change=0.05, skew=0.02)
 
 
 class World:
@@ -51,6 +52,7 @@ class World:
             dice.getrandbits(62), size, self.sets, self.counts, self.tickets, faults=faults
         )
         cluster.run(2)
+        self.copy = cluster.members[1].copy_disk()  # None: a disk has gone back, or was lost.
         self.until = cluster.now + int(seconds * SECOND)
         self.all_sets = Sets(cluster, self.sets)
         self.all_counts, self.all_tickets = Counters(cluster, self.counts), Counters(cluster, self.tickets)
@@ -98,8 +100,14 @@ class World:
             cluster.heal()
         if cluster.finish_ring_change():
             ring = {each.member for each in cluster.ring.members}
-            if dice.random() < plan.lost_disk and self.sets.durable_write > 1:
+            may_lose = self.sets.durable_write > 1 and self.copy is not None
+            if dice.random() < plan.older_disk and may_lose:
+                cluster.counts["older disk"] += 1
+                cluster.members[1].restart(self.copy)
+                self.copy = None
+            elif dice.random() < plan.lost_disk and self.sets.durable_write > 1 and not cluster.counts["older disk"]:
                 cluster.counts["lost disk"] += 1
+                self.copy = None
                 cluster.replace(dice.choice(sorted(ring)))
             elif dice.random() < plan.ring_change:
                 cluster.counts["ring change"] += 1

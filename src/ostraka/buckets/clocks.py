@@ -60,11 +60,25 @@ class Knowledge(msgspec.Struct, array_like=True):
         """For each actor with a gap, its last write after it."""
         return {actor: max(self.beyond[actor]) for actor in sorted(self.beyond)}
 
+    def newest(self) -> Context:
+        """For each actor, the last write that the replica has, also after a gap."""
+        return joined(self.seen, self.gaps())
+
+    def note_row(self, context: Context) -> None:
+        """Note the last writes in a merged row. Otherwise no clock would contain them if their actor's disk is lost."""
+        for actor, number in context.items():
+            if number > self.seen.get(actor, 0) and number > max(self.beyond.get(actor, ()), default=0):
+                self.add(actor, number, number - 1)
+
     def give_up(self, gaps: Context) -> None:
         """Close gaps that remained after a comparison with all owners. The missing writes were lost with their disk."""
         for actor in sorted(gaps.keys() & self.beyond.keys()):
             self.seen[actor] = max(self.seen.get(actor, 0), gaps[actor])
             self._close_gaps(actor)
+
+    def is_purged(self, dot: Dot, present: Context) -> bool:
+        """True if the replica has had this write, and has removed its key with a tombstone. `present`: see below."""
+        return self.whole and seen(self.seen, dot) and self.may_be_purged([dot], present)
 
     def may_be_purged(self, dots: Iterable[Dot], present: Context) -> bool:
         """True if one of these writes may belong to a key whose tombstone was removed. The key may exist again.

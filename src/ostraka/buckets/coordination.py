@@ -57,7 +57,7 @@ def handle(replica: BucketReplica, request: BucketRequest, wall_clock: int, repl
         return
     partition = request.partition if isinstance(request, Scan) else partition_of(request.key)
     owners = replica.owners(bucket, partition)
-    if replica.id in owners.coordinators and replica.data.knowledge(bucket.number, partition).whole:
+    if writing.may_coordinate(replica, bucket, partition, request):
         _coordinate(replica, bucket, partition, request, wall_clock, reply)
     elif forwarded:
         reply(MembersChanged("this member does not have the key's data; nothing was done; ask another member"))
@@ -191,7 +191,7 @@ class _Forwarding(Task):
         failure = error(message.reply)
         if isinstance(failure, MembersChanged) and self._sent:
             if sender == self._asked:
-                self._sent -= 1  # It has not been executed there.
+                self._sent, self._asked = self._sent - 1, 0  # It has not been executed there.
                 self._replica.tasks.wake(self, self._replica.now)
         elif isinstance(failure, NotExecuted) and self._sent > 1 and isinstance(self._request, Change):
             self._end(OutcomeUnknown(f"an earlier attempt may have made this change; the last one failed: {failure}"))
@@ -204,7 +204,9 @@ class _Forwarding(Task):
                 "no owner of the key has answered, so the change may have been made: repeat it only with the same "
                 "request id"
             )
-        return TooFewReplicas("no owner of the key can be reached, so nothing was done: ask another member")
+        return TooFewReplicas(
+            "no owner of the key can be reached, or they are handing it over; nothing was done: ask another member"
+        )
 
     def _end(self, result: BucketReply | OstrakaError) -> None:
         self._replica.tasks.end(self)

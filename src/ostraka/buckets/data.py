@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
@@ -17,7 +16,7 @@ from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.sessions import join
 from ostraka.buckets.store import ROW, TOMBSTONE, Store, key_in, row_key, span
-from ostraka.buckets.values import is_deleted, merge
+from ostraka.buckets.values import Cell, is_deleted, merge
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count
 from ostraka.model.machine import Table
@@ -94,12 +93,20 @@ class Data:
 
         A late row must not bring back a key whose tombstone was removed. So a row that may belong to such a key is
         refused, unless it was requested after the last removal. `purges`: `Knowledge.purges` when it was requested.
+        Even then, it may come from an older copy of a disk. So entries that were certainly deleted are left out.
         """
-        old, known = self.row(bucket, key), self.knowledge(bucket, partition_of(key))
-        dots = (dot for _, dot, _ in row.cell.entries)
-        if purges != known.purges and known.may_be_purged(dots, {} if old is None else old.cell.context):
-            return False
+        partition = partition_of(key)
+        old, known = self.row(bucket, key), self.knowledge(bucket, partition)
+        present, entries = {} if old is None else old.cell.context, row.cell.entries
+        if known.purged and known.may_be_purged((dot for _, dot, _ in entries), present):
+            if purges != known.purges:
+                return False
+            # Marks of removals remain: an owner that still has the tombstone builds on them.
+            entries = tuple([each for each in entries if each[2] is None or not known.is_purged(each[1], present)])
+            row = Row(Cell(row.cell.context, entries), row.after)
         self.put(bucket, key, merged(old, row))
+        known.note_row(row.cell.context)
+        self.changed(bucket, partition)
         return True
 
     def rows(
@@ -177,15 +184,12 @@ class Data:
                 digests[each] = self.trees[bucket].sum(root_of(each)) ^ self.clocks_digest(bucket, each)
         return digest(b"summary", _encode([digests[each] for each in partitions]))
 
-    def forget(self, bucket: Count, partition: int, disk: Actor) -> None:
+    def forget(self, bucket: Count, partition: int, actor: Actor) -> None:
         """Reset the knowledge of a partition whose rows were removed.
 
         The replica gets a new actor id there. With the old id, the contexts of its next writes would contain writes
         that it has dropped.
         """
-        self.store.numbers.drops += 1
-        name = b"%d %d" % (disk, self.store.numbers.drops)
-        actor = int.from_bytes(blake2b(name, digest_size=8).digest(), "big") >> 1
         self._knowledge[bucket, partition] = Knowledge(whole=False, actor=actor)
         self.changed(bucket, partition)
 

@@ -55,7 +55,7 @@ class Handover:
         """The owners whose data this replica must have before it can take part in reads."""
         return set(owners.coordinators) - {self._replica.id} - self.gone
 
-    def _has_all(self, bucket: Bucket, partition: int, since: Instant) -> bool:
+    def has_all(self, bucket: Bucket, partition: int, since: Instant) -> bool:
         """True if the replica has all data that the other owners had at this time."""
         needed = self._needed(self._replica.owners(bucket, partition))
         return all(self._compared.get((bucket.number, peer), {}).get(partition, -1) >= since for peer in needed)
@@ -68,12 +68,12 @@ class Handover:
         self._compared.setdefault((number, peer), {}).update(dict.fromkeys(partitions, began))
         for partition in partitions:
             known = data.knowledge(number, partition)
-            if not known.whole and self._has_all(bucket, partition, self._epoch_began):
+            if not known.whole and self.has_all(bucket, partition, self._epoch_began):
                 known.whole = True
                 data.changed(number, partition)
             if known.beyond:
                 found, gaps = self._gaps.setdefault((number, partition), (self._replica.now, known.gaps()))
-                if self._has_all(bucket, partition, found):
+                if self.has_all(bucket, partition, found):
                     known.give_up(gaps)
                     data.changed(number, partition)
                     del self._gaps[number, partition]
@@ -187,7 +187,7 @@ def _forget(replica: BucketReplica, bucket: Count, partition: int) -> None:
     """Reset the knowledge of a partition without rows. If it had seen writes, the replica takes a new actor id."""
     known = replica.data.knowledge(bucket, partition)
     if known.seen or known.beyond:
-        replica.data.forget(bucket, partition, replica.disk)
+        replica.data.forget(bucket, partition, replica.new_actor())
     elif known.whole:
         known.whole = False
         replica.data.changed(bucket, partition)

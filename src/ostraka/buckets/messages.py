@@ -11,6 +11,7 @@ import msgspec
 from ostraka.buckets.causality import Actor, Context, Dot
 from ostraka.buckets.requests import BucketRequest, Changed, Failed, Found, Scanned, Session
 from ostraka.buckets.values import Cell, Delta
+from ostraka.buckets.values.cells import Place
 from ostraka.model.buckets import Ring
 from ostraka.model.events import Message
 from ostraka.model.ids import Count, Duration, NodeId
@@ -87,6 +88,7 @@ class Read(Message, frozen=True, tag=6):
     bucket: Count
     key: bytes
     digest: int  # The digest of the sender's own row; 0: it has none.
+    is_survey: bool = False  # Ask also for `ReadDone.newest` and `ReadDone.actor`.
 
 
 class ReadDone(Message, frozen=True, tag=7):
@@ -96,6 +98,8 @@ class ReadDone(Message, frozen=True, tag=7):
     whole: bool  # False if the replica is still fetching the partition's data from others.
     same: bool  # The row has the same digest.
     row: Row | None = None
+    newest: Context | None = None  # `Knowledge.newest` of the partition; None: no survey, or an earlier version.
+    actor: Actor = 0  # With `newest`: the sender's actor in the partition.
 
 
 class ReadRows(Message, frozen=True, tag=8):
@@ -236,10 +240,11 @@ class AskRights(Message, frozen=True, tag=20):
     key: bytes
     actor: Actor
     amount: int
+    place: Place = ()  # The place of the counter in a map.
 
 
 class RightsGiven(Message, frozen=True, tag=21):
-    """The answer to `AskRights`: the row with the transfer; None: the owner has no rights to give."""
+    """The answer to `AskRights`: the row, with the transfer if the owner had rights to give."""
 
     number: Count
     row: Row | None

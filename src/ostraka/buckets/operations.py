@@ -59,4 +59,10 @@ class Transfer(Operation, frozen=True, tag=7):
     to: Actor
 
 
-AnyOperation = Add | SetFlag | ChangeSet | Assign | ChangeMap | Delete | Transfer
+class TakeOver(Operation, frozen=True, tag=8):
+    """Take all rights of a bounded counter from actors that never write again. Only one actor may do this."""
+
+    actors: tuple[Actor, ...]
+
+
+AnyOperation = Add | SetFlag | ChangeSet | Assign | ChangeMap | Delete | Transfer | TakeOver

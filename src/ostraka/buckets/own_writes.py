@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
@@ -16,6 +16,8 @@ from ostraka.model.buckets import Bucket
 if TYPE_CHECKING:
     from ostraka.buckets.replica import BucketReplica
 
+_NUMBER_INTERVAL: Final = 1000  # Nanoseconds.
+
 
 def change_own_row(
     replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int
@@ -23,7 +25,10 @@ def change_own_row(
     """Change the replica's own row, under a new number. Raises a subclass of NotExecuted if that is not possible."""
     data, partition = replica.data, partition_of(request.key)
     known, old = data.knowledge(bucket.number, partition), data.row(bucket.number, request.key)
-    actor, count = known.actor or replica.disk, data.store.numbers.write + 1
+    actor = known.actor or replica.disk
+    # An older copy of the disk may lack writes that no owner has either, but clients and hints have their numbers.
+    # Numbers that follow the time of day are above them.
+    count = max(data.store.numbers.write, known.seen.get(actor, 0), wall_clock // _NUMBER_INTERVAL) + 1
     cell = None if old is None else old.cell
     delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, replica.hybrid_time(wall_clock))
     changed = applied(cell, delta)

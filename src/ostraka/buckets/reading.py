@@ -67,6 +67,7 @@ class _Reading(QuorumRead):
             return
         if not replica.data.absorb(bucket, key, row, self._purges):
             return  # The key's tombstone was removed meanwhile.
+        self._row = row = replica.data.row(bucket, key) or row  # It lacks the deleted entries of an older disk.
         for node in sorted(self._rows):
             if node != replica.id and self._rows[node] != row:
                 replica.send(node, Store(0, replica.epoch, bucket, ((key, row),)))
@@ -85,7 +86,8 @@ def on_read(replica: BucketReplica, sender: NodeId, message: Read) -> None:
     known = replica.data.knowledge(message.bucket, partition_of(message.key))
     row = replica.data.row(message.bucket, message.key)
     is_same = digest_of(message.bucket, message.key, row) == message.digest
-    replica.send(sender, ReadDone(message.number, known.whole, is_same, None if is_same else row))
+    newest, actor = (known.newest(), known.actor or replica.disk) if message.is_survey else (None, 0)
+    replica.send(sender, ReadDone(message.number, known.whole, is_same, None if is_same else row, newest, actor))
 
 
 def on_store(replica: BucketReplica, sender: NodeId, message: Store) -> None:

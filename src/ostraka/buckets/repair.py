@@ -252,7 +252,8 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
         if replica.is_ring_changing() or data.clocks_digest(message.bucket, partition) != theirs:
             known = data.knowledge(message.bucket, partition)
             requests = replica.requests.executed(message.bucket, partition) if replica.is_ring_changing() else ()
-            clocks.append(Clocks(partition, dict(known.seen), dict(known.purged), requests))
+            seen = known.seen if known.whole else {}  # After damage, the clock may contain writes whose rows are lost.
+            clocks.append(Clocks(partition, dict(seen), dict(known.purged), requests))
     replica.send(sender, _differences(data, tree, message, tuple(clocks)))
 
 

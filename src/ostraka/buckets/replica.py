@@ -95,6 +95,7 @@ class BucketReplica:
         self.tasks: Final = Tasks(dice.getrandbits(62))
         self.requests: Final = RememberedRequests(self.data.store, now)
         self.hints: Final = Hints(self.data.store)
+        self.confirmed: Final[set[tuple[Count, int]]] = set()  # Buckets and partitions: see `actors`.
         self.handover: Final = Handover(self)
         self.comparisons: Final[dict[tuple[Count, NodeId], repair.Comparison]] = {}
         self.visits: Final[dict[tuple[Count, NodeId], repair.Visit]] = {}  # By bucket and peer.
@@ -289,6 +290,10 @@ class BucketReplica:
     def actor(self, bucket: Count, partition: int) -> Actor:
         """The name of this replica in the dots of its writes to this partition."""
         return self.data.knowledge(bucket, partition).actor or self.disk
+
+    def new_actor(self) -> Actor:
+        """An actor that has never written. It is random, because a number on the disk could repeat."""
+        return self.dice.getrandbits(62) | 1 << 62
 
     def is_reachable(self, node: NodeId) -> bool:
         return node == self.id or (node not in self.handover.gone and self.peers.is_reachable(node, self.now))

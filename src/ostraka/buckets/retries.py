@@ -3,6 +3,9 @@
 Each owner remembers the ids of the requests whose writes it has. A coordinator that gets a retry and does not know its
 id asks all other owners. Those that do not know it either refuse all earlier attempts from then on. So an attempt that
 is still on its way can't be executed later.
+
+If an owner does not answer, the retry is not executed, whatever its operation. Even an assignment can't be made twice:
+the other copy could arrive late, and undo later writes.
 """
 
 from __future__ import annotations
@@ -15,7 +18,6 @@ import msgspec
 
 from ostraka.buckets.causality import Dot
 from ostraka.buckets.messages import AskRequest, NewerRing, RequestKnown
-from ostraka.buckets.operations import Add, AnyOperation, ChangeMap, Transfer
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change
 from ostraka.buckets.store import Store
@@ -62,9 +64,9 @@ class RememberedRequests:
 
     def __init__(self, store: Store, now: Instant) -> None:
         self._store: Final = store
-        self._start: Final = now
         self._times: Final[deque[Instant]] = deque()  # The times at which requests were remembered since the start.
-        self._forgotten: Instant | None = None  # It has forgotten requests that came before this time.
+        # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
+        self._forgotten: Instant = now
 
     def find(self, place: bytes) -> Remembered | None:
         """The request with this place, which `place_of` returns; None: it is unknown."""
@@ -83,7 +85,7 @@ class RememberedRequests:
 
     def may_have_forgotten(self, since: Instant) -> bool:
         """True if the replica may have forgotten a request that it has got since this time."""
-        return self._forgotten is not None and since <= self._forgotten
+        return since <= self._forgotten
 
     def remember(self, place: bytes, dot: Dot | None, now: Instant, attempt: Count = 0) -> None:
         """Remember a request, and forget the oldest one if there are too many."""
@@ -101,9 +103,8 @@ class RememberedRequests:
             if (oldest := self._store.get(number)) is not None:
                 self._store.put(oldest, None)
             self._store.put(number, None)
-            is_recent = len(self._times) > numbers.request - numbers.forgotten
-            forgotten = self._times.popleft() if is_recent else self._start
-            self._forgotten = max(forgotten, self._forgotten or 0)
+            if len(self._times) > numbers.request - numbers.forgotten:
+                self._forgotten = max(self._times.popleft(), self._forgotten)
 
 
 def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then) -> None:
@@ -121,13 +122,6 @@ def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then
         replica.tasks.begin(_Inquiry(replica, bucket, request, then), replica.now)
 
 
-def can_repeat(operation: AnyOperation) -> bool:
-    """True if the operation has the same result when it is executed twice."""
-    if isinstance(operation, ChangeMap):
-        return all(can_repeat(change) for _, _, change in operation.update)
-    return not isinstance(operation, Add | Transfer)
-
-
 class _Inquiry(Task):
     """Asks all other owners if they know a request."""
 
@@ -141,20 +135,20 @@ class _Inquiry(Task):
         self._unaware: Final[set[NodeId]] = {replica.id}
         self._may_be_forgotten = replica.requests.may_have_forgotten(replica.now - request.age)
         self._place: Final = place_of(bucket.number, request.key, request.request)
+        self._purges: Final = replica.knowledge(bucket.number, partition_of(request.key)).purges
         replica.requests.remember(self._place, None, replica.now, self._attempt)
 
     def on_due(self) -> None:
         """Ask those that have not answered."""
         replica = self._replica
-        if replica.now - self._began >= ANSWER_TIMEOUT or self._may_be_forgotten:
+        if replica.now - self._began >= ANSWER_TIMEOUT:
             self._conclude(is_certain=False)
             return
         request, number = self._request, self._bucket.number
+        age = request.age + replica.now - self._began
+        question = AskRequest(self.number, replica.epoch, number, request.key, request.request, self._attempt, age)
         for owner in self._owners():
             if owner not in self._unaware:
-                question = AskRequest(
-                    self.number, replica.epoch, number, request.key, request.request, self._attempt, request.age
-                )
                 replica.send(owner, question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
         self._check()
@@ -169,10 +163,9 @@ class _Inquiry(Task):
             return
         if message.dot is not None:
             replica, request = self._replica, self._request
-            if message.row is not None:
-                replica.data.absorb(self._bucket.number, request.key, message.row)
-            replica.requests.remember(self._place, message.dot, replica.now)
-            self._end(message.dot)
+            if message.row is None or replica.data.absorb(self._bucket.number, request.key, message.row, self._purges):
+                replica.requests.remember(self._place, message.dot, replica.now)
+                self._end(message.dot)
             return
         self._unaware.add(sender)
         self._may_be_forgotten |= message.forgotten
@@ -190,13 +183,13 @@ class _Inquiry(Task):
         elif found is not None and found.attempt != self._attempt:
             text = "another attempt of this request is in progress: repeat it later with the same request id"
             self._end(OutcomeUnknown(text))
-        elif is_certain or can_repeat(self._request.operation):
+        elif is_certain:
             self._end(None)
         else:
             self._end(
                 OutcomeUnknown(
-                    "an earlier attempt may have made this change, and the owner that knows it can't be reached: "
-                    "repeat it later with the same request id"
+                    "an earlier attempt may have made this change, and an owner that could know it can't be reached, "
+                    "or may have forgotten it: read the value, or repeat the change later with the same request id"
                 )
             )
 

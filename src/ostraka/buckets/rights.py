@@ -1,21 +1,28 @@
 """Rights of bounded counters: a coordinator that lacks some gets them from other owners.
 
-The holder transfers them by a write of its own. So a message that is lost or repeated never creates rights.
+The holder transfers them by a write of its own. So a message that is lost or repeated never creates rights. If no owner
+writes under the holder's actor any more, the first owner takes them over.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ostraka.buckets.messages import AskRights, NewerRing, RightsGiven
-from ostraka.buckets.operations import Add, Transfer
+from ostraka.buckets.actors import when_confirmed
+from ostraka.buckets.causality import Actor
+from ostraka.buckets.messages import AskRights, NewerRing, ReadDone, RightsGiven
+from ostraka.buckets.operations import Add, AnyOperation, ChangeMap, TakeOver, Transfer
 from ostraka.buckets.own_writes import change_own_row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change
+from ostraka.buckets.surveys import survey
 from ostraka.buckets.tasks import Task
 from ostraka.buckets.values import rights
-from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.buckets.values.cells import Place
+from ostraka.errors import NotExecuted
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, SECOND, Instant, NodeId
@@ -26,89 +33,124 @@ if TYPE_CHECKING:
 RIGHTS_TIMEOUT: Final = 1 * SECOND
 _RESEND_INTERVAL: Final = 250 * MILLISECOND
 
-Then = Callable[[OstrakaError | None], None]
-"""Is called with None if the change should be tried again, otherwise with the final error."""
+
+def spends(kind: ValueType, operation: AnyOperation) -> bool:
+    """True if the operation needs rights.
+
+    An owner that is leaving must not execute it. Its write could arrive after its rights were taken over.
+    """
+    if isinstance(operation, ChangeMap):
+        return any(spends(field, change) for _, field, change in operation.update)
+    return kind == ValueType.BOUNDED_COUNTER and not (isinstance(operation, Add) and operation.amount >= 0)
 
 
-def gather(replica: BucketReplica, bucket: Bucket, request: Change, error: NotExecuted, then: Then) -> None:
-    """Ask the other owners for rights, after a change was refused with this error."""
-    operation = request.operation
-    if bucket.type == ValueType.BOUNDED_COUNTER and isinstance(operation, Add):
-        replica.tasks.begin(_Gathering(replica, bucket, request, -operation.amount, error, then), replica.now)
-    else:
-        then(error)  # The rights of a field in a map are not transferred.
+class Rights:
+    """This replica's rights of one bounded counter."""
 
+    def __init__(self, replica: BucketReplica, bucket: Bucket, key: bytes, place: Place) -> None:
+        """`place`: that of the counter in a map."""
+        self.replica: Final = replica
+        self.bucket: Final = bucket
+        self.key: Final = key
+        self.place: Final = place
+        self.partition: Final = partition_of(key)
 
-def held(replica: BucketReplica, bucket: Bucket, key: bytes) -> int:
-    """The amount that this replica can take from a bounded counter."""
-    row = replica.data.row(bucket.number, key)
-    actor = replica.actor(bucket.number, partition_of(key))
-    return 0 if row is None else rights(row.cell.entries).get(actor, 0)
+    def actor(self) -> Actor:
+        return self.replica.actor(self.bucket.number, self.partition)
+
+    def _holders(self) -> dict[Actor, int]:
+        row = self.replica.data.row(self.bucket.number, self.key)
+        return {} if row is None else rights(row.cell.below(self.place), self.place)
+
+    def held(self) -> int:
+        """The amount that this replica can subtract."""
+        return self._holders().get(self.actor(), 0)
+
+    def gather(self, amount: int, then: Callable[[], None]) -> None:
+        """Try to get rights until this replica has this amount."""
+        gathering = _Gathering(self, amount, partial(self.take_over, amount, then))
+        self.replica.tasks.begin(gathering, self.replica.now)
+
+    def take_over(self, amount: int, then: Callable[[], None]) -> None:
+        """If the replica has less than this amount, take over the rights of actors that have ended.
+
+        Only the first owner does, and only while the ring does not change. It first gets the rows of all owners. So it
+        knows all that these actors have spent, and all that earlier first owners have taken over.
+        """
+        replica, epoch = self.replica, self.replica.epoch
+        owners = replica.owners(self.bucket, self.partition)
+        # An actor that appears during the survey may be newer than its owner's answer. So the list is made before.
+        holders = {actor for actor, held in self._holders().items() if held > 0}
+
+        def decide(answers: list[ReadDone] | None) -> None:
+            if answers is not None and replica.epoch == epoch and all(each.newest is not None for each in answers):
+                ended = holders - {self.actor(), *(each.actor for each in answers)}
+                if ended:
+                    self._write(TakeOver(tuple(sorted(ended))))
+            then()
+
+        if self.held() < amount and not owners.before and owners.now[:1] == (replica.id,):
+            survey(replica, self.bucket, self.key, decide)
+        else:
+            then()
+
+    def give(self, sender: NodeId, message: AskRights) -> None:
+        """Transfer the requested amount and half of the rest, or all rights if there are too few."""
+        replica, own = self.replica, self.held()
+        given = min(own, message.amount + max(0, own - message.amount) // 2)
+        if given > 0 and replica.id in replica.owners(self.bucket, self.partition).now:  # See `spends`.
+            self._write(Transfer(given, message.actor))
+        replica.send(sender, RightsGiven(message.number, replica.data.row(self.bucket.number, self.key)))
+
+    def _write(self, operation: AnyOperation) -> None:
+        for index in reversed(range(0, len(self.place), 2)):
+            name, kind = map(bytes, self.place[index : index + 2])
+            operation = ChangeMap(((name, ValueType(kind.decode()), operation),))
+        replica = self.replica
+        with suppress(NotExecuted):  # The value is at a limit. Then the rights stay where they are.
+            request = Change(self.bucket.number, self.key, operation)
+            change_own_row(replica, self.bucket, request, replica.peers.time_of_day(replica.now))
 
 
 class _Gathering(Task):
     """Asks one owner after the other, until the rights suffice."""
 
-    def __init__(
-        self, replica: BucketReplica, bucket: Bucket, request: Change, amount: int, error: NotExecuted, then: Then
-    ) -> None:
-        self._replica: Final = replica
-        self._bucket: Final = bucket
-        self._key: Final = request.key
+    def __init__(self, own: Rights, amount: int, then: Callable[[], None]) -> None:
+        self._own: Final = own
         self._amount: Final = amount
-        self._error: Final = error
         self._then: Final = then
-        self._deadline: Final[Instant] = replica.now + RIGHTS_TIMEOUT
-        self._refused: Final[set[NodeId]] = set()
+        self._deadline: Final[Instant] = own.replica.now + RIGHTS_TIMEOUT
+        self._purges: Final = own.replica.knowledge(own.bucket.number, own.partition).purges
+        self._answered: Final[set[NodeId]] = {own.replica.id}
 
     def on_due(self) -> None:
         """Ask the next owner."""
-        replica, partition = self._replica, partition_of(self._key)
-        owners = replica.owners(self._bucket, partition).everyone
-        others = [each for each in owners if each != replica.id and each not in self._refused]
-        others = [each for each in others if replica.is_reachable(each)]
-        if not others or replica.now >= self._deadline:
-            self._end(self._error)
+        own, replica = self._own, self._own.replica
+        owners = replica.owners(own.bucket, own.partition).everyone
+        others = [each for each in owners if each not in self._answered and replica.is_reachable(each)]
+        needed = self._amount - own.held()
+        if needed <= 0 or not others or replica.now >= self._deadline:
+            replica.tasks.end(self)
+            self._then()
             return
-        needed = self._amount - held(replica, self._bucket, self._key)
-        question = AskRights(
-            self.number,
-            replica.epoch,
-            self._bucket.number,
-            self._key,
-            replica.actor(self._bucket.number, partition),
-            needed,
-        )
+        question = AskRights(self.number, replica.epoch, own.bucket.number, own.key, own.actor(), needed, own.place)
         replica.send(others[0], question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
-        if isinstance(message, NewerRing):
-            self._replica.tasks.wake(self, self._replica.now)
-        if not isinstance(message, RightsGiven):
-            return
-        if message.row is not None:
-            self._replica.data.absorb(self._bucket.number, self._key, message.row)
-        if held(self._replica, self._bucket, self._key) >= self._amount:
-            self._end(None)
-            return
-        self._refused.add(sender)
-        self._replica.tasks.wake(self, self._replica.now)
-
-    def _end(self, result: OstrakaError | None) -> None:
-        self._replica.tasks.end(self)
-        self._then(result)
+        own, replica = self._own, self._own.replica
+        if isinstance(message, RightsGiven):
+            self._answered.add(sender)
+            if message.row is not None:
+                replica.data.absorb(own.bucket.number, own.key, message.row, self._purges)
+        if isinstance(message, RightsGiven | NewerRing):
+            replica.tasks.wake(self, replica.now)
 
 
 def on_ask_rights(replica: BucketReplica, sender: NodeId, message: AskRights) -> None:
-    """Transfer rights to another owner: the requested amount and half of the rest, or all if there are too few."""
+    """Transfer rights to another owner."""
     bucket = replica.buckets.get(message.bucket)
-    if bucket is None or bucket.type != ValueType.BOUNDED_COUNTER or message.amount <= 0:
-        return
-    own = held(replica, bucket, message.key)
-    given = min(own, message.amount + max(0, own - message.amount) // 2)
-    row = None
-    if given > 0:
-        transfer = Change(message.bucket, message.key, Transfer(given, message.actor))
-        _, _, row = change_own_row(replica, bucket, transfer, 0)
-    replica.send(sender, RightsGiven(message.number, row))
+    if bucket is not None and message.amount > 0:
+        own = Rights(replica, bucket, message.key, message.place)
+        give = partial(own.give, sender, message)
+        when_confirmed(replica, bucket, message.key, partial(own.take_over, message.amount, give))

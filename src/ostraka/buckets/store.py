@@ -46,7 +46,7 @@ class Numbers(msgspec.Struct, array_like=True):
     write: Count = 0  # The number of the last write that this replica has coordinated.
     bucket: Count = 0  # The highest number of a bucket that this replica has known.
     epoch: Count = 0  # The last epoch of the ring that this replica has known.
-    drops: Count = 0  # The number of times that this replica has dropped data that it no longer owned.
+    drops: Count = 0  # Only earlier versions use it.
     request: Count = 0  # The number of requests whose ids were remembered.
     forgotten: Count = 0  # The number of these whose ids were forgotten.
 

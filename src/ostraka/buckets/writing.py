@@ -7,23 +7,33 @@ be reached, another member may keep the write as a hint. A hint counts for W, an
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from ostraka.buckets import rights
+from ostraka.buckets.actors import is_confirmed, when_confirmed
 from ostraka.buckets.causality import Dot, Seen
 from ostraka.buckets.clocks import Knowledge
 from ostraka.buckets.messages import NeedRow, NewerRing, Origin, Row, Write, Written
 from ostraka.buckets.own_writes import change_own_row
 from ostraka.buckets.peers import MAX_SKEW
 from ostraka.buckets.placement import Owners, partition_of
-from ostraka.buckets.requests import BucketReply, Change, Changed, Session
+from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed, Session
 from ostraka.buckets.retries import place_of, when_new
+from ostraka.buckets.rights import Rights, spends
 from ostraka.buckets.sessions import join, session_of
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, applied, value
-from ostraka.errors import NotExecuted, OstrakaError, PartlyWritten, Refused, RightsElsewhere, TooFewReplicas
+from ostraka.buckets.values.bounded_counters import TooFewRights
+from ostraka.errors import (
+    NotExecuted,
+    OstrakaError,
+    PartlyWritten,
+    Refused,
+    RightsElsewhere,
+    TooFewReplicas,
+)
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
@@ -44,25 +54,45 @@ def quorum_sizes(bucket: Bucket, request: Change) -> tuple[int, int]:
     return write, request.durable_write or min(bucket.durable_write, write)
 
 
-def begin(replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply) -> None:
-    """Execute a change, unless it is a retry of one that was executed."""
+def may_coordinate(replica: BucketReplica, bucket: Bucket, partition: int, request: BucketRequest) -> bool:
+    """True if this replica has the data of the partition, and may execute the request."""
+    owners = replica.owners(bucket, partition)
+    if replica.id not in owners.now and isinstance(request, Change) and spends(bucket.type, request.operation):
+        return False
+    return replica.id in owners.coordinators and replica.knowledge(bucket.number, partition).whole
+
+
+def begin(
+    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, has_actor: bool = False
+) -> None:
+    """Execute a change, unless it is a retry of one that was executed. `has_actor`: see `actors.when_confirmed`.
+
+    After each wait, the change begins again here: meanwhile, a second copy of the request may have been executed.
+    """
+    again = partial(begin, replica, bucket, request, wall_clock, reply, True)
 
     def proceed(found: OstrakaError | Dot | None) -> None:
         if isinstance(found, OstrakaError):
             reply(found)
-        elif found is None:
-            _execute(replica, bucket, request, wall_clock, reply)
-        else:
+        elif found is not None:
             row = replica.data.row(bucket.number, request.key)
             seen = request.seen or Seen({})
             origin = Origin(*found, previous=found[1] - 1, request=request.request)
             Writing(replica, bucket, request, origin, None, row or Row(Cell({})), Seen(seen.context, found), reply)
+        elif (refusal := _refusal(replica, bucket, request)) is not None:
+            reply(refusal)
+        elif has_actor or is_confirmed(replica, bucket, partition_of(request.key)):
+            _execute(replica, bucket, request, wall_clock, reply, again)
+        else:
+            when_confirmed(replica, bucket, request.key, again)
 
     when_new(replica, bucket, request, proceed)
 
 
 def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> OstrakaError | None:
     """The reason why a change can't be executed now; None: there is none."""
+    if not may_coordinate(replica, bucket, partition_of(request.key), request):
+        return TooFewReplicas("the key has moved to other members meanwhile; nothing was written; try again")
     owners = replica.owners(bucket, partition_of(request.key))
     reachable = {each for each in owners.everyone if replica.is_reachable(each)}
     write, durable = quorum_sizes(bucket, request)
@@ -86,22 +116,15 @@ def _reached(reachable: Collection[NodeId], owners: Owners) -> str:
     return f"{len(reachable)} of the key's {len(owners.everyone)} owners can be reached"
 
 
-def _execute(replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply) -> None:
-    """Make a write of this replica."""
-    if (refusal := _refusal(replica, bucket, request)) is not None:
-        reply(refusal)
-        return
+def _execute(
+    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, again: Callable[[], None]
+) -> None:
+    """Make a write of this replica. `again`: begins the change again."""
     try:
         origin, delta, row = change_own_row(replica, bucket, request, wall_clock)
-    except RightsElsewhere as error:
-
-        def proceed(refusal: OstrakaError | None) -> None:
-            if refusal is None:  # Meanwhile, a second copy of the request may have been executed.
-                begin(replica, bucket, request, wall_clock, reply)
-            else:
-                reply(refusal)
-
-        rights.gather(replica, bucket, request, error, proceed)
+    except TooFewRights as error:
+        own, amount, refusal = Rights(replica, bucket, request.key, error.place), error.amount, str(error)
+        own.gather(amount, lambda: again() if own.held() >= amount else reply(RightsElsewhere(refusal)))
         return
     except NotExecuted as error:
         reply(error)

@@ -3,8 +3,8 @@
 Follows: Balegas et al., "Extending Eventually Consistent Cloud Databases for Enforcing Numeric Invariants" (SRDS 2015).
 
 An actor that adds an amount gets the right to subtract the same amount, and can transfer rights to other actors. So an
-actor needs no coordination while its rights last. Each entry has one writer, and contains a total that only grows. So
-lost, repeated or late deltas never create rights, and the rights of a lost disk are never used again.
+actor needs no coordination while its rights last. Each entry has one writer, and contains the total of all its writes.
+So lost, repeated or late deltas never create rights. A takeover is a negative transfer to the former holder.
 
 An entry is (place + (receiver,), dot of the giver, total), and what an actor took is an entry with the receiver TAKEN.
 """
@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ostraka.buckets.causality import Actor
-from ostraka.buckets.operations import Add, Transfer
+from ostraka.buckets.operations import Add, TakeOver, Transfer
 from ostraka.buckets.values.cells import Entry, Place
 from ostraka.buckets.values.counters import checked
 from ostraka.buckets.values.write import Write
@@ -25,8 +25,22 @@ TAKEN: Final = -1
 """The receiver in entries for subtracted amounts. No actor has this id."""
 
 
-def change(write: Write, place: Place, operation: Add | Transfer) -> None:
+class TooFewRights(RightsElsewhere):
+    """The coordinator needs rights for this amount of the counter at this place."""
+
+    def __init__(self, message: str, place: Place, amount: int) -> None:
+        super().__init__(message)
+        self.place: Final = place
+        self.amount: Final = amount
+
+
+def change(write: Write, place: Place, operation: Add | Transfer | TakeOver) -> None:
     actor = write.dot[0]
+    if isinstance(operation, TakeOver):
+        held = rights(write.cell.below(place), place)
+        for holder in operation.actors:
+            _give(write, place, holder, -held.get(holder, 0))
+        return
     if isinstance(operation, Transfer):
         if operation.amount <= 0 or operation.to in (actor, TAKEN):
             raise Refused("A transfer needs a positive amount and another member as its receiver. Nothing was changed.")
@@ -37,6 +51,10 @@ def change(write: Write, place: Place, operation: Add | Transfer) -> None:
         receiver, amount = TAKEN, -operation.amount
     if receiver != actor:
         _check_rights(write, place, amount)
+    _give(write, place, receiver, amount)
+
+
+def _give(write: Write, place: Place, receiver: Actor, amount: int) -> None:
     write.replace_own((*place, receiver), checked((write.own_total((*place, receiver)) or 0) + amount))
 
 
@@ -66,7 +84,9 @@ def _check_rights(write: Write, place: Place, amount: int) -> None:
     if amount > total:
         raise Refused(f"The counter is {total}, so {amount} can't be subtracted. Nothing was changed.")
     if amount > own:
-        raise RightsElsewhere(
+        raise TooFewRights(
             f"The counter is {total}, but this member can subtract at most {own}. Other members hold the rest. Nothing "
-            "was changed. Subtract less, ask another member, or try again when this member can reach the others."
+            "was changed. Subtract less, ask another member, or try again when this member can reach the others.",
+            place,
+            amount,
         )

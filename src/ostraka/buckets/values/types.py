@@ -12,7 +12,17 @@ from itertools import groupby
 from typing import Any, Final
 
 from ostraka.buckets.causality import Dot, Seen
-from ostraka.buckets.operations import Add, AnyOperation, Assign, ChangeMap, ChangeSet, Delete, SetFlag, Transfer
+from ostraka.buckets.operations import (
+    Add,
+    AnyOperation,
+    Assign,
+    ChangeMap,
+    ChangeSet,
+    Delete,
+    SetFlag,
+    TakeOver,
+    Transfer,
+)
 from ostraka.buckets.values import bounded_counters, counters, flags, registers, sets
 from ostraka.buckets.values.cells import Cell, Delta, Entry, Place, exists
 from ostraka.buckets.values.write import Write
@@ -117,13 +127,14 @@ VERBS: Final[dict[type[AnyOperation], str]] = {
     ChangeMap: "change and remove fields",
     Delete: "delete it",
     Transfer: "transfer rights",
+    TakeOver: "take over rights",
 }
 
 BEHAVIOURS: Final = {
     ValueType.GROW_ONLY_COUNTER: Behaviour((Add,), counters.grow, counters.value, counters.remove),
     ValueType.COUNTER: Behaviour((Add,), counters.add, counters.value, counters.remove),
     ValueType.BOUNDED_COUNTER: Behaviour(
-        (Add, Transfer), bounded_counters.change, bounded_counters.value, bounded_counters.remove
+        (Add, Transfer, TakeOver), bounded_counters.change, bounded_counters.value, bounded_counters.remove
     ),
     ValueType.ENABLE_WINS_FLAG: Behaviour((SetFlag,), flags.change, flags.enable_wins),
     ValueType.DISABLE_WINS_FLAG: Behaviour((SetFlag,), flags.change, flags.disable_wins),

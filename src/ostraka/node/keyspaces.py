@@ -46,7 +46,7 @@ from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
-from ostraka.node.step_runner import StepRunner
+from ostraka.node.step_runner import Abort, StepRunner
 from ostraka.sharding.commands import (
     ABORTED,
     CLOSED,
@@ -114,12 +114,14 @@ class OpenKeyspace:
         for group in keyspace.data:
             groups[group].observers.append(self._applied)
 
-    def run(self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None]) -> None:
-        """Run a work of the gateway. `done` gets its result or error, maybe before this call returns."""
+    def run(
+        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+    ) -> None:
+        """Run a work of the gateway: see `StepRunner.run`."""
         if self.is_deleted:
             done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
         else:
-            self._runner.run(work, done)
+            self._runner.run(work, done, abort)
 
     def end(self) -> None:
         """End all works and streams, since the keyspace was deleted."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from ostraka.errors import OstrakaError, TimedOut
+from ostraka.errors import OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, GroupId, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
@@ -36,6 +36,9 @@ T = TypeVar("T")
 Done = Callable[[Any, OstrakaError | None], None]
 """Called once, with the result of a work or with its error."""
 
+Abort = Callable[[Exception], None]
+"""Called with an unexpected error in the work of a client's call."""
+
 _WAITING: Final = object()
 _ENDED: Final = -1
 
@@ -54,9 +57,14 @@ class StepRunner:
         self.is_stopped = False
         self._releases: Final[dict[GroupId, _Releases]] = {}
 
-    def run(self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None]) -> None:
-        """Run a work. `done` gets its result or error, maybe before this call returns."""
-        run = _Run(self, work, done)
+    def run(
+        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+    ) -> None:
+        """Run a work. `done` gets its result or error, maybe before this call returns.
+
+        `abort` gets an unexpected error, and then the work ends with `OutcomeUnknown`. None: the error is raised.
+        """
+        run = _Run(self, work, done, abort)
         self._running[run] = self.clock.now() + self._timeout
         if not self._alarm_is_set:
             self._set_alarm()
@@ -109,9 +117,10 @@ class StepRunner:
 class _Run:
     """A work that is running, and the step that it waits for."""
 
-    __slots__ = ("_children", "_done", "_runner", "_timed_out", "_turn", "_work")
+    __slots__ = ("_abort", "_children", "_done", "_runner", "_timed_out", "_turn", "_work")
 
-    def __init__(self, runner: StepRunner, work: Generator[Step, Any, Any], done: Done) -> None:
+    def __init__(self, runner: StepRunner, work: Generator[Step, Any, Any], done: Done, abort: Abort | None) -> None:
+        self._abort = abort
         self._runner = runner
         self._work = work
         self._done = done
@@ -137,6 +146,17 @@ class _Run:
 
     def _advance(self, act: Callable[[Any], Step], value: Any) -> None:
         """Run the work up to the next step that must wait."""
+        try:
+            self._take_steps(act, value)
+        except Exception as error:
+            if self._abort is None:
+                raise
+            self._abort(error)
+            if self._turn != _ENDED:  # Its transaction is resolved like that of a member that has died.
+                self._work.close()
+                self._end(None, OutcomeUnknown("an internal error has ended the request"))
+
+    def _take_steps(self, act: Callable[[Any], Step], value: Any) -> None:
         runner = self._runner
         while True:
             try:
@@ -151,7 +171,7 @@ class _Run:
             if type(step) is Ask:  # Faster than `match`: these steps are frequent.
                 value = runner.groups[step.group].query(step.query)
             elif type(step) is Start:
-                runner.run(step.work, _ignore)
+                runner.run(step.work, _ignore, self._abort)
             elif self._timed_out:
                 act, value = self._work.throw, _timed_out()
             elif type(step) is Propose:
@@ -211,7 +231,7 @@ class _Run:
                 self._children = []
                 self._on_result(turn, results)
 
-        self._children = [_Run(self._runner, work, partial(done, place)) for place, work in enumerate(works)]
+        self._children = [_Run(self._runner, work, partial(done, at), self._abort) for at, work in enumerate(works)]
         for child in self._children:
             child.resume(None)
 

@@ -178,7 +178,7 @@ class AccessControl:
                     return
             answer(reply, error)
 
-        return answered
+        return call.guarded(answered)
 
     def for_user(self, caller: Caller, command: Command) -> Command:
         """Add the name of a user who was identified before to a command for the log."""

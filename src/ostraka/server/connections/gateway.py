@@ -37,7 +37,7 @@ from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
 from ostraka.transport.http2.headers import read_timeout
-from ostraka.transport.http2.server import Router, ServerConnection
+from ostraka.transport.http2.server import Router, ServerConnection, internal_error_text
 
 MAX_HELD_BYTES: Final = 256 << 10
 """Bytes of a stream's messages that are held here for a slow client; above it, the call is paused."""
@@ -133,6 +133,9 @@ class Gateway:
             self.exchanges[exchange] = None
             try:
                 await exchange.run()
+            except Exception as error:  # noqa: BLE001
+                self.router.on_error(method.path, error)
+                await exchange.abort(error)
             finally:
                 del self.exchanges[exchange]
                 if connection.idle and len(self._idle) < MAX_IDLE_CONNECTIONS:
@@ -158,6 +161,13 @@ class InMemoryConnection:
 
     def _transfer(self) -> None:
         self._is_scheduled = False
+        try:
+            self._exchange_bytes()
+        except Exception as error:  # noqa: BLE001
+            self.server.router.on_error("the JSON gateway", error)
+            self.close(internal_error_text(error))
+
+    def _exchange_bytes(self) -> None:
         moment = self._now()
         there = self.client.take()
         if there and not self.server.closed:
@@ -207,6 +217,7 @@ class Exchange:
         self._send: Final = send
         self._call: ClientCall
         self._more_body = True
+        self._begun = False  # True once the response has begun.
         self._messages: Final[deque[bytes]] = deque()
         self._held_bytes = 0  # The size of all messages here, including the one that is being written.
         self._outcome: Outcome | None = None
@@ -378,6 +389,21 @@ class Exchange:
 
     # Methods that write the HTTP response.
 
+    async def abort(self, error: Exception) -> None:
+        """End the response after an unexpected error."""
+        await self._end(Outcome(Status.INTERNAL, internal_error_text(error)))
+
+    async def _end(self, outcome: Outcome) -> None:
+        """End a response that may have parts already. A stream's error is its last line."""
+        if not self._begun and not self.method.server_streaming:
+            await self._send_error(outcome)
+            return
+        if not self._begun:
+            await self._start(HTTP_OF.get(Status(outcome.status), 500))
+        if outcome.status:
+            await self._send_part(_compact({"error": _stream_error(outcome)}))
+        await self._send({"type": "http.response.body", "body": b""})
+
     async def _answer(self) -> None:
         """Send the response of a call with a single reply."""
         while self._outcome is None:
@@ -401,12 +427,10 @@ class Exchange:
 
     async def _answer_stream(self) -> None:
         """Send the response of a stream: one line for each message."""
-        begun = False
         while not self._disconnected:
             while self._messages and not self._disconnected:
-                if not begun:
+                if not self._begun:
                     await self._start(200)
-                    begun = True
                 await self._send_line(self._messages.popleft())
             if self._outcome is not None:
                 break
@@ -415,12 +439,7 @@ class Exchange:
         if self._disconnected:
             return
         assert self._outcome is not None, "the only other way out of the loop"
-        status = self._outcome.status
-        if not begun:
-            await self._start(HTTP_OF.get(Status(status), 500))
-        if status:
-            await self._send_part(_compact({"error": _stream_error(self._outcome)}))
-        await self._send({"type": "http.response.body", "body": b""})
+        await self._end(self._outcome)
 
     async def _send_line(self, message: bytes) -> None:
         """Send a message as one HTTP chunk, as etcd does: some clients take chunks for messages."""
@@ -440,6 +459,7 @@ class Exchange:
         await _send_response(self._send, status, _compact(said).encode(), fields=self.gateway.router.fields)
 
     async def _start(self, status: int, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
+        self._begun = True
         headers = [(b"content-type", b"application/json"), *self.gateway.router.fields, *fields]
         await self._send({"type": "http.response.start", "status": status, "headers": headers})
 
@@ -474,7 +494,8 @@ def _details(outcome: Outcome) -> dict[str, object]:
 
 
 def _compact(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+    """An error as JSON. It may quote a lone surrogate of the request, which UTF-8 can't encode."""
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode(errors="backslashreplace").decode()
 
 
 async def _send_response(

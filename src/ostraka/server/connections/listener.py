@@ -551,7 +551,11 @@ class GrpcProtocol(asyncio.Protocol):
     def _feed(self, data: bytes) -> Duration:
         """Process these bytes, and return the time that it took."""
         began, before = now(), self.connection.incomplete_bytes
-        self.connection.feed(data, began)
+        try:
+            self.connection.feed(data, began)
+        except Exception as error:  # Not in a call, so the state of the connection is unknown.  # noqa: BLE001
+            self._listener.router.on_error("a client's connection", error)
+            self.transport.abort()
         took = now() - began
         self.connection.spent += min(took, MILLISECOND)  # A longer time means that the whole process was stopped.
         if self.connection.incomplete_bytes // MEMORY_CHECK_BYTES > before // MEMORY_CHECK_BYTES:

@@ -78,6 +78,7 @@ class NodeCollector(Collector):
         yield _gauge("etcd_server_proposals_pending", "Calls that wait for the group.", len(self.member.pending_calls))
         yield _counter("etcd_server_proposals_failed", "Requests that could not be ordered.", counts.proposals_failed)
         yield _counter("ostraka_requests_executed", "Requests executed here.", counts.proposals_applied)
+        yield _counter("ostraka_internal_errors", "Unexpected errors in calls of clients.", self.member.internal_errors)
         yield _counter("ostraka_messages_discarded", "Peers' messages that were discarded.", counts.messages_discarded)
         yield _counter(
             "ostraka_frames_undecodable", "Peers' frames that could not be decoded.", counts.frames_undecodable

@@ -68,6 +68,7 @@ from ostraka.server.process.member_lifecycle import MemberLifecycle, disk_confli
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.process.version import BUILD_NAME
 from ostraka.server.services.cluster import known_members
+from ostraka.server.services.internal_errors import InternalErrors
 from ostraka.server.services.member import Member
 from ostraka.server.services.router import router_of
 from ostraka.storage.birth_record import Birth
@@ -319,6 +320,7 @@ class Server:
         self.member.start_backup = partial(start_export, config.data_dir / TABLE_DIRECTORY)
         self._regular_backups = self._make_regular_backups()
         router = router_of(self.member, config.watch_progress_interval)
+        router.on_error = InternalErrors(self.member).report
         make_http1 = partial(self._make_http1, router, traffic, Activity(self.member, config.extensive_metrics))
         most = min(config.max_connections, connections_allowed(self._open_files))
         self.listener = Listener(self.loop, self.clock, self.member, router, make_http1, traffic, most)
@@ -507,7 +509,7 @@ class Server:
             self.loop.call_later(UNREADY_LOG_INTERVAL, self._log_why_unready, reason)
 
     def unexpected(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Handle an uncaught exception. In the node's own turn it is a bug, so the process ends."""
+        """Handle an exception outside of calls: see `internal_errors`. In the node's own turn it ends the process."""
         error = context.get("exception")
         log.error("%s", context.get("message"), exc_info=error)
         if isinstance(error, ConfigurationError):  # A replicated class breaks the rules of docs/embedding.md.

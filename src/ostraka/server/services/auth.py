@@ -7,7 +7,6 @@ Evidence: tests/server/test_auth.py; tests/differential/test_auth_against_etcd.p
 
 from __future__ import annotations
 
-import binascii
 import logging
 from base64 import b64decode, b64encode
 from collections.abc import Callable
@@ -159,7 +158,7 @@ class Auth:
                 tally.started += 1
                 refuse(call, tally, PASSWORD_TOO_LONG)
             elif ask.password:
-                self.member.access.passwords.hash(ask.password, hashed)
+                self.member.access.passwords.hash(ask.password, call.guarded(hashed))
             else:
                 handler(call, message)
 
@@ -203,7 +202,7 @@ class Auth:
             refuse(call, self.tally, NO_PASSWORD_USER)
         else:
             stored, checked = None if user is None else user.password, partial(self._checked, call, ask, state.revision)
-            access.passwords.check(ask.name, stored, ask.password, call.client_address, checked)
+            access.passwords.check(ask.name, stored, ask.password, call.client_address, call.guarded(checked))
 
     def _checked(self, call: ServerCall, ask: Any, revision: int, is_correct: bool | None) -> None:
         """Handle the result of the password check. `revision`: the auth revision when the check began."""
@@ -291,7 +290,7 @@ def _stored_hash(ask: Any) -> bytes | Refusal:
         return PASSWORD_MISSING
     try:
         return b64decode(ask.hashedPassword, validate=True)
-    except binascii.Error:
+    except ValueError:
         return INVALID_HASH
 
 

@@ -160,9 +160,9 @@ class Buckets:
             return
         if member.group.leader:
             waiting, clock = _ListCall(member, tally, call, self._list), member.host.clock
-            member.group.read_index(waiting.ready)
+            member.group.read_index(call.guarded(waiting.ready))
             # This has no effect after the answer.
-            clock.call_at(clock.now() + MAX_STATE_WAIT, partial(waiting.ready, None))
+            clock.call_at(clock.now() + MAX_STATE_WAIT, partial(call.attempt, waiting.ready, None))
         else:
             self._list(call, tally)
 
@@ -317,7 +317,7 @@ class _PermissionCheck(SecondCheck):
     def begin(self) -> None:
         super().begin()
         clock = self.member.host.clock
-        clock.call_at(clock.now() + MAX_STATE_WAIT, self._stop_waiting)
+        clock.call_at(clock.now() + MAX_STATE_WAIT, self.call.guarded(self._stop_waiting))
 
     def _stop_waiting(self) -> None:
         if not self.member.group.leader:  # Otherwise the cluster is only slow.
@@ -325,7 +325,7 @@ class _PermissionCheck(SecondCheck):
 
     def ready(self, error: OstrakaError | None) -> None:
         if not self.ended():
-            self.read()
+            self.call.attempt(self.read)
 
     def timeout_refusal(self) -> Refusal:
         return self.check() or super().timeout_refusal()
@@ -386,7 +386,7 @@ class _DataCall(PendingCall):
             self._run(bucket)
 
     def _settings_read(self, error: OstrakaError | None) -> None:
-        self.member.host.clock.call_soon(partial(self._look_again, error))  # The replica gets the settings before.
+        self.member.host.clock.call_soon(partial(self.call.attempt, self._look_again, error))  # After the replica.
 
     def _look_again(self, error: OstrakaError | None) -> None:
         buckets = self.member.buckets
@@ -395,7 +395,7 @@ class _DataCall(PendingCall):
             self._run(bucket)
         elif self in self.member.pending_calls and self._is_opening():
             clock = self.member.host.clock
-            clock.call_at(clock.now() + OPENING_PAUSE, partial(self._look_again, error))
+            clock.call_at(clock.now() + OPENING_PAUSE, partial(self.call.attempt, self._look_again, error))
         elif self.ended():
             return
         elif error is not None:
@@ -422,7 +422,7 @@ class _DataCall(PendingCall):
             if not self.ended():
                 self.refuse((Status.INVALID_ARGUMENT, f"ostraka: {error}"))
             return
-        self.member.buckets.ask(request, partial(self._done, bucket))
+        self.member.buckets.ask(request, partial(self.call.attempt, self._done, bucket))
 
     def _done(self, bucket: Bucket, reply: BucketReply | None, error: OstrakaError | None) -> None:
         if self.ended():

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ostraka.server.services.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.
+MAX_DETAIL_LENGTH: Final = 1024  # Characters of the trailer `ostraka-detail`. Clients limit the size of trailers.
 VERSION_CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
 MAX_VERSION_CHECKS: Final = 60
 """Maximum number of checks of the cluster version before a call is refused. They take three seconds."""
@@ -146,16 +147,22 @@ LOGIN_DETAILS: Final = {
 
 
 def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: str = "") -> None:
-    """End the call with an error. `detail`: additional ASCII text for the trailer `ostraka-detail`.
+    """End the call with an error. `detail`: additional text for the trailer `ostraka-detail`.
 
     `error`: the name of a class in `ostraka.errors`, for the trailer `ostraka-error`.
     """
-    detail = detail or LOGIN_DETAILS.get(refusal[1], "")
+    detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
     tally.handled[refusal[0]] += 1
     if tally.on_end is not None:
         tally.on_end(call)
     trailers = [(name, text) for name, text in (("ostraka-detail", detail), ("ostraka-error", error)) if text]
     call.fail(*refusal, trailers)
+
+
+def _as_trailer(text: str) -> str:
+    """A text that may quote a client, in printable ASCII with Python's escapes."""
+    escaped = "".join([each if " " <= each <= "~" else ascii(each)[1:-1] for each in text[:MAX_DETAIL_LENGTH]])
+    return escaped[:MAX_DETAIL_LENGTH].strip()
 
 
 def answer(call: ServerCall, tally: Tally, result: bytes | Refusal) -> None:
@@ -191,11 +198,14 @@ class PendingCall:
         """Handle the group's answer to a proposal: the state machine's reply, or an error."""
         if self.ended():
             return
-        if reply is None:
-            assert error is not None, "there must be a reply or an error"
-            refuse(self.call, self.tally, self.member.refusal(error))
-        else:
-            self.replied(decode_reply(reply))
+        try:
+            if reply is None:
+                assert error is not None, "there must be a reply or an error"
+                refuse(self.call, self.tally, self.member.refusal(error))
+            else:
+                self.replied(decode_reply(reply))
+        except Exception as unexpected:  # noqa: BLE001
+            self.abort(unexpected)
 
     def replied(self, done: Any) -> None:
         """Handle the state machine's reply. Subclasses that propose override this."""
@@ -205,10 +215,13 @@ class PendingCall:
         """Read the local state, which is recent enough now, or refuse the call if the read index has failed."""
         if self.ended():
             return
-        if error is not None:
-            self.refuse(self.member.refusal(error))
-        else:
-            self.read()
+        try:
+            if error is not None:
+                self.refuse(self.member.refusal(error))
+            else:
+                self.read()
+        except Exception as unexpected:  # noqa: BLE001
+            self.abort(unexpected)
 
     def read(self) -> None:
         """Read the local state, which is recent enough. Subclasses that use a read index override this."""
@@ -217,6 +230,18 @@ class PendingCall:
     def refuse(self, refusal: Refusal) -> None:
         """End the waiting call with this refusal."""
         refuse(self.call, self.tally, refusal)
+
+    def abort(self, error: Exception) -> None:
+        """End the waiting call after an unexpected error."""
+        self.ended()
+        self.call.abort(error)
+
+    def time_out(self) -> None:
+        """Refuse the call, since its timeout has passed."""
+        try:
+            self.refuse(self.timeout_refusal())
+        except Exception as error:  # noqa: BLE001
+            self.abort(error)
 
     def timeout_refusal(self) -> Refusal:
         """The refusal after a timeout, with its cause as far as it is known."""
@@ -294,7 +319,7 @@ def command_handler(
             refuse(call, tally, permitted if refused_as is None else (refused_as, permitted[1]))
             return
         ordering = _CommandCall(member, tally, call, command, pack, refused_as)
-        answered = ordering.answered if acknowledge is None else partial(acknowledge, ordering.answered)
+        answered = ordering.answered if acknowledge is None else partial(call.attempt, acknowledge, ordering.answered)
         propose(member, call, Request(encode(permitted)), answered)
 
     return handle
@@ -323,7 +348,9 @@ def when_available(member: Member, is_too_early: Callable[[], bool], handler: Un
 
     def handle(call: ServerCall, message: bytes, checks: int = MAX_VERSION_CHECKS) -> None:
         if checks and is_too_early() and not call.over:
-            clock.call_at(clock.now() + VERSION_CHECK_INTERVAL, partial(handle, call, message, checks - 1))
+            clock.call_at(
+                clock.now() + VERSION_CHECK_INTERVAL, partial(call.attempt, handle, call, message, checks - 1)
+            )
         else:
             handler(call, message)
 

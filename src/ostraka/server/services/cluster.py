@@ -78,7 +78,7 @@ class Cluster:
                 waiting.ended()
                 refuse(call, tally, BAD_URLS, str(error))
                 return
-            waiting.change = change
+            waiting.change, change.guarded = change, call.guarded
             change.abandoned = lambda: waiting not in member.pending_calls
             # This member may have learned only now that authentication is enabled.
             change.refusal = lambda: member.access.root_refusal(call) if member.access.enabled else None

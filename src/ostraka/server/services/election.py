@@ -116,22 +116,22 @@ class Election:
             slash = change.key.find(b"/")
             while slash >= 0:  # A name may have slashes, too.
                 for observer in self.observers.get(change.key[: slash + 1], ()):
-                    observer.on_change(change)
+                    observer.call.attempt(observer.on_change, change)
                     touched[observer] = None
                 slash = change.key.find(b"/", slash + 1)
         for observer in touched:
-            observer.read_leader_if_needed()
+            observer.call.attempt(observer.read_leader_if_needed)
 
     def _installed(self) -> None:
         for observers in list(self.observers.values()):
             for observer in list(observers):
-                observer.read_leader()
+                observer.call.attempt(observer.read_leader)
 
     def _permissions_changed(self) -> None:
         """End the streams whose users have lost the permission to read the election."""
         for observers in list(self.observers.values()):
             for observer in list(observers):
-                observer.end_if_refused()
+                observer.call.attempt(observer.end_if_refused)
 
     def _stop(self) -> None:
         for observers in list(self.observers.values()):
@@ -147,7 +147,7 @@ class Observer:
 
     def __init__(self, service: Election, call: ServerCall) -> None:
         self._service: Final = service
-        self._call: Final = call
+        self.call: Final = call
         self._name: bytes | None = None
         self._user = NOBODY
         self._leader = b""  # The leader's key; empty if there is no leader.
@@ -163,10 +163,10 @@ class Observer:
             return
         if self._name is None:
             self._name = ask.name
-            user = self._service.member.access.identify_for_long(self._call)
+            user = self._service.member.access.identify_for_long(self.call)
             if isinstance(user, Caller):
                 self._user = user
-                self._service.member.group.read_index(self._readable)
+                self._service.member.group.read_index(self.call.guarded(self._readable))
             else:
                 self.end((Status.UNKNOWN, user[1]))
 
@@ -188,7 +188,7 @@ class Observer:
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            refuse(self._call, self._service.member.tally(OBSERVE), refusal)
+            refuse(self.call, self._service.member.tally(OBSERVE), refusal)
             self._close()
 
     def on_change(self, change: Change) -> None:
@@ -207,7 +207,7 @@ class Observer:
 
     def read_leader(self) -> None:
         """Read the present leader from the local state, and send it."""
-        if self._ended or self._name is None or self._call.unsent > MAX_UNREAD_BYTES:
+        if self._ended or self._name is None or self.call.unsent > MAX_UNREAD_BYTES:
             return
         found = self._service.find_leader(self._name)
         if found is None:
@@ -237,15 +237,15 @@ class Observer:
 
     def _send(self, revision: int, pair: KeyValue) -> None:
         self._leader = pair.key
-        if self._call.unsent > MAX_UNREAD_BYTES:
+        if self.call.unsent > MAX_UNREAD_BYTES:
             self._must_read = True
         elif (pair.key, pair.mod_revision) != self._last_sent:
             self._last_sent = pair.key, pair.mod_revision
-            self._call.send(leader_response(self._service.member.packer, revision, pair))
+            self.call.send(leader_response(self._service.member.packer, revision, pair))
 
     def _close(self) -> None:
         self._ended = True
-        self._service.member.forget_stream(self._call)
+        self._service.member.forget_stream(self.call)
         if self._name is not None:
             prefix = key_prefix(self._name)
             observers = self._service.observers.get(prefix, {})

@@ -158,7 +158,7 @@ class _RunningHash:
             refuse(self.call, self.tally, SERVER_STOPPED)
         else:
             self.crc = crc
-            member.host.clock.call_soon(self.read_rows)
+            member.host.clock.call_soon(self.call.guarded(self.read_rows))
 
     def _end(self) -> None:
         self.hashing.running -= 1

@@ -117,7 +117,8 @@ class _ShardedMethod:
         found = keyspace_of(self._member, call)
         if found == OPENING and checks and not call.over:
             clock = self._member.host.clock
-            clock.call_at(clock.now() + OPENING_CHECK_INTERVAL, partial(self.serve, call, message, checks - 1))
+            later = partial(call.attempt, self.serve, call, message, checks - 1)
+            clock.call_at(clock.now() + OPENING_CHECK_INTERVAL, later)
         elif isinstance(found, tuple):
             again = partial(self.serve, call, message, checks)
             SecondCheck(self._member, self._tally, call, lambda: self._refusal(call, checks > 0), again).begin()
@@ -195,7 +196,7 @@ class ShardedCall(PendingCall):
 
     def run(self, keyspace: OpenKeyspace, work: Work[Any]) -> None:
         """Run the work, and answer the call with its result."""
-        keyspace.run(work, partial(self._done, keyspace))
+        keyspace.run(work, partial(self.call.attempt, self._done, keyspace), self.abort)
 
     def _done(self, keyspace: OpenKeyspace, result: Any, error: OstrakaError | None) -> None:
         if self.ended():
@@ -250,7 +251,7 @@ class UserCall(ShardedCall):
         self.run(self.keyspace, self.begin_work(self.member.access.state.version))
 
     def _check_again(self) -> None:
-        self.member.group.read_index(self._checked)
+        self.member.group.read_index(self.call.guarded(self._checked))
 
     def _checked(self, error: OstrakaError | None) -> None:
         if self not in self.member.pending_calls:
@@ -287,7 +288,7 @@ def clock_of(keyspace: OpenKeyspace) -> Timestamp:
 def port_router(member: Member, router: Router, keyspace: str) -> Router:
     """The methods of a port that belongs to a keyspace: each call gets the keyspace's name as metadata."""
     port = Router()
-    port.fields = router.fields
+    port.fields, port.on_error = router.fields, router.on_error
 
     def add_name(call: ServerCall) -> None:
         head = call.head

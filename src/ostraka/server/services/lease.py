@@ -125,7 +125,7 @@ class KeepAlives:
             self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
             return
         self._pending += 1
-        self._service.renewals.renew(ask.ID, self._renewed)
+        self._service.renewals.renew(ask.ID, self._call.guarded(self._renewed))
         if self._is_full():
             self._call.pause()
 

@@ -106,7 +106,12 @@ class LeveledKV:
         """Answer the point reads of this turn together. They see the same state."""
         reads, self._point_reads = self._point_reads, []
         self._kv.reads.started += len(reads)
-        trailers = self._present_trailers()
+        try:
+            trailers = self._present_trailers()
+        except Exception as error:  # noqa: BLE001
+            for call, _ in reads:
+                call.abort(error)
+            return
 
         def present() -> bytes:
             return trailers
@@ -172,7 +177,7 @@ class LeveledKV:
 
         # The refusal must arrive before the client's deadline, because it has the reason.
         time_left = DEFAULT_MAX_WAIT if call.deadline is None else (call.deadline - call.connection.now) * 9 // 10
-        self._reads.wait(level, begin, time_left)
+        self._reads.wait(level, call.guarded(begin), time_left)
 
     # Replies.
 

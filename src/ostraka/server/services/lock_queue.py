@@ -109,7 +109,7 @@ class LockQueue:
             for change in outcome.changes:
                 if change.new is None and change.key in self._waiting:
                     for waiter in self._waiting.pop(change.key):
-                        self.host.clock.call_soon(waiter.check)
+                        self.host.clock.call_soon(waiter.guarded(waiter.check))
 
     def _check_all(self) -> None:
         """Let all waiters check the queue again.
@@ -119,7 +119,7 @@ class LockQueue:
         waiters = [waiter for waiting in self._waiting.values() for waiter in waiting]
         self._waiting.clear()
         for waiter in waiters:
-            self.host.clock.call_soon(waiter.check)
+            self.host.clock.call_soon(waiter.guarded(waiter.check))
 
 
 class LockWaiter:
@@ -133,10 +133,11 @@ class LockWaiter:
         value: bytes,
         settled: Settled,
         user: Caller = NOBODY,
+        guarded: Callable[[Any], Any] = lambda callback: callback,
     ) -> None:
         """`begin` puts the caller into the queue. `lease` 0: grant a new lease of `SESSION_TTL`.
 
-        `user`: the user for whom the waiter reads and writes.
+        `user`: the user for whom the waiter reads and writes. `guarded`: see `ServerCall.guarded`.
         """
         self.lease: LeaseId = lease
         self.key = b""  # The caller's key. It is set once the caller has a lease.
@@ -145,6 +146,7 @@ class LockWaiter:
         self.granted_revision = 0  # The store's revision when ownership was confirmed.
         self.awaited_key = b""
         self.queue: Final = queue
+        self.guarded: Final = guarded
         self._name: Final = name
         self._value: Final = value
         self._settled: Final = settled
@@ -177,7 +179,7 @@ class LockWaiter:
         elif found.kvs:
             self.queue.wait_for_deletion(self, found.kvs[0].key)
         else:
-            self.queue.group.read_index(self._confirm)
+            self.queue.group.read_index(self.guarded(self._confirm))
 
     def _lease_granted(self, done: Any) -> None:
         if isinstance(done, LeaseGranted):
@@ -290,7 +292,8 @@ class LockWaiter:
                 self.token = _token(result)
                 self._clean_up()
 
-        self.queue.group.propose(Request(encode(self.queue.access.for_user(self._user, command))), answered)
+        request = Request(encode(self.queue.access.for_user(self._user, command)))
+        self.queue.group.propose(request, self.guarded(answered))
 
 
 def _pair(done: TxnDone) -> KeyValue:
@@ -329,7 +332,7 @@ class LockCall:
         if not isinstance(user, Caller):
             refuse(self._call, self._tally, (Status.UNKNOWN, user[1]))
             return
-        self._waiter = LockWaiter(self._queue, name, lease, value, self._settled, user)
+        self._waiter = LockWaiter(self._queue, name, lease, value, self._settled, user, self._call.guarded)
         self._queue.calls[self] = None
         self._call.on_cancel = self._cancelled
         self._waiter.begin()

@@ -211,11 +211,11 @@ class Maintenance:
 
         def compact() -> None:
             try:
-                self.member.host.compact(done)
+                self.member.host.compact(call.guarded(done))
             except Overloaded as refused:
                 done(refused)
 
-        self.member.group.refresh_copies(compact)
+        self.member.group.refresh_copies(call.guarded(compact))
 
 
 class _AlarmCall(PendingCall):
@@ -259,7 +259,7 @@ class _LeadershipTransfer(PendingCall):
         if group.leader == self.target:
             self._end(None)
         elif group.role == "leader":
-            group.transfer_leadership(self.target, self._moved)
+            group.transfer_leadership(self.target, self.call.guarded(self._moved))
         else:
             self._end(_TOO_LONG)
 
@@ -271,7 +271,7 @@ class _LeadershipTransfer(PendingCall):
             self._end(_NOT_LEADER if isinstance(error, NotLeader) else _BAD_TRANSFEREE)
         else:
             clock = self.member.host.clock
-            clock.call_at(clock.now() + self.member.request_timeout // 50, self.begin)
+            clock.call_at(clock.now() + self.member.request_timeout // 50, self.call.guarded(self.begin))
 
     def _end(self, refusal: Refusal | None) -> None:
         if self.ended():

@@ -15,6 +15,7 @@ from ostraka.server.connections.backpressure import UnreadReplies
 from ostraka.server.connections.large_requests import LargeRequests
 from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES, Call, PendingCall, Tally, refusal_of
 from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, Refusal
+from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.node.buckets import Buckets
@@ -54,6 +55,7 @@ class Member:
         self.state_size: Final = state_size
         self.quota: Final = quota
         self.max_learners = 1
+        self.internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
         self.disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
         self.ready = True  # True once this member has a state and is registered: then it serves clients.
         self.full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
@@ -74,7 +76,7 @@ class Member:
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
-        self._leader_required: Final[dict[Call, Callable[[Refusal], None]]] = {}
+        self._leader_required: Final[dict[ServerCall, Callable[[Refusal], None]]] = {}
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
         self.has_leader = True  # False if none was known for `leader_timeout`.
         self.large_requests: Final = LargeRequests(self)
@@ -132,7 +134,7 @@ class Member:
             return NO_LEADER
         return None
 
-    def require_leader(self, call: Call, end: Callable[[Refusal], None]) -> None:
+    def require_leader(self, call: ServerCall, end: Callable[[Refusal], None]) -> None:
         """Call `end` if the stream requires a leader, and none was known for `leader_timeout`.
 
         Call `forget_stream` when the stream ends.
@@ -140,7 +142,7 @@ class Member:
         if call.head.metadata.get("hasleader") == "true":
             self._leader_required[call] = end
 
-    def forget_stream(self, call: Call) -> None:
+    def forget_stream(self, call: ServerCall) -> None:
         """Stop watching for the leader on behalf of this stream, which has ended."""
         self._leader_required.pop(call, None)
 
@@ -179,8 +181,8 @@ class Member:
             self._leader_seen_at = now
         self.has_leader = now - self._leader_seen_at < self.leader_timeout
         if not self.has_leader:
-            for end in list(self._leader_required.values()):
-                end(NO_LEADER)
+            for call, end in list(self._leader_required.items()):
+                call.attempt(end, NO_LEADER)
         late = []
         for waiting, deadline in self.pending_calls.items():
             if deadline > now:
@@ -188,4 +190,4 @@ class Member:
             late.append(waiting)
         for waiting in late:
             del self.pending_calls[waiting]
-            waiting.refuse(waiting.timeout_refusal())
+            waiting.time_out()

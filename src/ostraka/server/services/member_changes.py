@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from typing import Final
+from typing import Any, Final
 
 from ostraka.database import error_messages
 from ostraka.database.commands import AddMember, Command, Failure, UpdateMember, decode_reply, encode
@@ -82,6 +82,7 @@ class MemberChange:
         self.node: Final = node
         self.abandoned: Callable[[], bool] = lambda: False  # Returns True once the caller has stopped waiting.
         self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
+        self.guarded: Callable[[Any], Any] = lambda callback: callback  # See `ServerCall.guarded`.
         self.retry_interval: Duration = 0  # The time before the members are read again. `begin` sets it.
         self._answer: Final = answer
         # The reason why the change must wait; "": there is none.
@@ -117,7 +118,7 @@ class MemberChange:
 
     def _read_members(self) -> None:
         if not self.abandoned():
-            self.group.read_index(self._members_read)
+            self.group.read_index(self.guarded(self._members_read))
 
     def _members_read(self, error: OstrakaError | None) -> None:
         if self.abandoned():
@@ -163,14 +164,14 @@ class MemberChange:
         if command is None:
             self._change(target)
         else:
-            self.group.propose(Request(encode(command)), prepared)
+            self.group.propose(Request(encode(command)), self.guarded(prepared))
 
     def _change(self, target: Members) -> None:
         if self.group.certified:
             self.host.clock.call_at(
-                self.host.clock.now() + MATCH_RETRIES * self.retry_interval, self._ask_another_member
+                self.host.clock.now() + MATCH_RETRIES * self.retry_interval, self.guarded(self._ask_another_member)
             )
-        self.group.change_members(target, self._changed, self._base)
+        self.group.change_members(target, self.guarded(self._changed), self._base)
 
     def _ask_another_member(self) -> None:
         if not self.abandoned():

@@ -91,6 +91,17 @@ class PointReads:
 
     def answer(self, reads: Sequence[tuple[ServerCall, bytes]]) -> None:
         """Answer these reads from the applied state."""
+        try:
+            self._answer_together(reads)
+        except Exception as error:  # noqa: BLE001
+            if len(reads) == 1:
+                reads[0][0].abort(error)
+                return
+            for read in reads:  # One by one, so that only the faulty read fails.
+                if not read[0].over:
+                    self.answer((read,))
+
+    def _answer_together(self, reads: Sequence[tuple[ServerCall, bytes]]) -> None:
         member, tally = self.member, self.tally
         if member.access.enabled:
             reads = self._permitted(reads)

@@ -209,7 +209,13 @@ class RangeReader:
     def _do_piece(self, reading: _RangeRead, unfinished: Callable[[_RangeRead], None]) -> None:
         clock = self.member.host.clock
         began = clock.now()
-        if reading.do_piece():
+        try:
+            has_more = reading.do_piece()
+        except Exception as error:  # noqa: BLE001
+            has_more = False
+            reading.cancel()
+            reading.call.abort(error)
+        if has_more:
             if reading.sent > self._max_unread_bytes and reading.call.unsent:
                 self._wait_for_client(reading)
             else:

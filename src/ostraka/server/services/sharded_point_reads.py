@@ -125,7 +125,11 @@ class _FreshReads(PendingCall):
         self._close()
         snapshot = self.point_reads.snapshot(self.keyspace)
         for call, message, read in self.reads:
-            self.point_reads.answer(self.keyspace, snapshot, call, message, read)
+            call.attempt(self.point_reads.answer, self.keyspace, snapshot, call, message, read)
+
+    def abort(self, error: Exception) -> None:
+        for call, _, _ in self.reads:
+            call.abort(error)
 
     def refuse(self, refusal: Refusal) -> None:
         self._close()

@@ -73,7 +73,8 @@ class Signed:
         if refusal is not None:
             refuse(call, self._tally, refusal)
         else:
-            propose_signed(self.member.group, request, _Execute(self.member, self._tally, call, request).answered)
+            waiting = _Execute(self.member, self._tally, call, request)
+            propose_signed(self.member.group, request, call.guarded(waiting.answered))
 
     def _objection(self, request: Request) -> Refusal | None:
         if not self.member.group.meta.members.keys:

@@ -100,7 +100,7 @@ class Snapshots:
             else:
                 self._begin(call, (keyspace.keyspace.ledger, snapshot.timestamp))
 
-        keyspace.run(keyspace.gateway.complete_snapshot(), complete)
+        keyspace.run(keyspace.gateway.complete_snapshot(), call.guarded(complete), call.abort)
 
     def _begin(self, call: ServerCall, keyspace: Sequence[int] = ()) -> None:
         if self.member.start_backup is None:
@@ -153,7 +153,7 @@ class _Stream:
         self._snapshots.running.add(self)
         self._call.on_cancel = self._cancelled
         try:
-            self._snapshots.member.host.flush(self._flushed)
+            self._snapshots.member.host.flush(self._call.guarded(self._flushed))
         except StorageError as failure:
             self._snapshots.member.host.fail(failure)
             self.end(SERVER_STOPPED)
@@ -176,7 +176,7 @@ class _Stream:
 
     def _flushed(self) -> None:
         if self in self._snapshots.running:
-            self._source = self._start(self._received, self._ended)
+            self._source = self._start(self._call.guarded(self._received), self._call.guarded(self._ended))
             self._check_progress()
 
     def _received(self, data: bytes) -> None:
@@ -220,4 +220,4 @@ class _Stream:
         if now - self._moved_at >= IDLE_TIMEOUT:
             self.end((Status.DEADLINE_EXCEEDED, "ostraka: backup aborted: the client has read no data for a minute"))
         else:
-            self._clock.call_at(now + IDLE_TIMEOUT // 10, self._check_progress)
+            self._clock.call_at(now + IDLE_TIMEOUT // 10, self._call.guarded(self._check_progress))

@@ -214,7 +214,7 @@ class _Commit(UserCall):
         refusing = refuse_request(
             self.keyspace.gateway.ledger, version, ask.request, ask.first_revision or ask.revision
         )
-        self.keyspace.run(refusing, partial(self._refused, refusal))
+        self.keyspace.run(refusing, partial(self.call.attempt, self._refused, refusal), self.abort)
 
     def _refused(self, refusal: Refusal, found: Reply | None, error: OstrakaError | None) -> None:
         if isinstance(found, ExecutedBefore):
@@ -245,8 +245,8 @@ class _Run:
     def on_message(self, message: bytes) -> None:
         """Pass a request to the handler of its method. The stream ends if its keyspace was deleted."""
         if self._keyspace.is_deleted:  # There may be a new one with the same name.
-            name = self._keyspace.keyspace.name
-            self.end((Status.NOT_FOUND, f"ostraka: the keyspace {name} was deleted; nothing was done"))
+            deleted = self._keyspace.keyspace.name
+            self.end((Status.NOT_FOUND, f"ostraka: the keyspace {deleted} was deleted; nothing was done"))
             return
         found = parse_run_request(message)
         if found is None:

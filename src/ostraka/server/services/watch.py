@@ -123,7 +123,7 @@ class Watch:
     def _permissions_changed(self) -> None:
         """Cancel the watches whose users have lost the permission, before further events are sent."""
         for stream in list(self.streams):
-            stream.cancel_forbidden_watches()
+            stream.call.attempt(stream.cancel_forbidden_watches)
 
     def _stop(self) -> None:
         self._end_streams(SERVER_STOPPED)
@@ -192,7 +192,7 @@ class WatchStream:
         self._service: Final = service
         self._watchers: Final = service.watchers
         self._member: Final = service.member
-        self._call: Final = call
+        self.call: Final = call
         self._next_id = 0
         self._timer: Timer | None = None
         self._ended = False
@@ -211,13 +211,13 @@ class WatchStream:
                 self._cancel(ask.cancel_request.watch_id)
             case "progress_request":
                 self._watchers.request_progress(
-                    self, self.watches.values(), self, partial(self._send_progress, ALL_WATCHES)
+                    self, self.watches.values(), self, partial(self.call.attempt, self._send_progress, ALL_WATCHES)
                 )
                 self._service.schedule()
             case _:
                 return
         if self.full:
-            self._call.pause()  # The client sends requests, but does not read the responses.
+            self.call.pause()  # The client sends requests, but does not read the responses.
 
     def on_half_close(self) -> None:
         """Keep the watches: the client sends no more requests, but still receives events."""
@@ -231,18 +231,18 @@ class WatchStream:
         """Continue with events and requests, since the client has read everything."""
         self._watchers.resume(self)
         self._service.schedule()
-        self._call.resume()
+        self.call.resume()
 
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            refuse(self._call, self._service.tally, refusal)
+            refuse(self.call, self._service.tally, refusal)
             self._close()
 
     def _close(self) -> None:
         self._ended = True
         self._service.streams.pop(self, None)
-        self._member.forget_stream(self._call)
+        self._member.forget_stream(self.call)
         if self._timer is not None:
             self._timer.cancel()
         self._watchers.cancel_progress(self)
@@ -253,7 +253,7 @@ class WatchStream:
         revision = self._service.newest_revision
         number = ask.watch_id
         access = self._member.access
-        user = access.identify_for_long(self._call)
+        user = access.identify_for_long(self.call)
         if isinstance(user, Caller):
             user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._service.keyspace) or user
         if not isinstance(user, Caller):
@@ -315,7 +315,7 @@ class WatchStream:
         self._watchers.cancel_progress(watch)
 
     def _send(self, message: bytes) -> None:
-        self._call.send(self.wrap(message))
+        self.call.send(self.wrap(message))
 
     def wrap(self, message: bytes) -> bytes:
         """The bytes to send for this message. A signed stream adds a signature."""
@@ -329,7 +329,7 @@ class WatchStream:
 
         If all clients together have too many unread bytes, every stream with unread bytes counts as full.
         """
-        unsent = self._call.unsent
+        unsent = self.call.unsent
         return unsent > self._service.limits.stream_bytes or (
             unsent > 0 and self._member.unread.total > MAX_UNREAD_TOTAL
         )
@@ -337,7 +337,14 @@ class WatchStream:
     def deliver(self, watcher: Watcher, batch: ChangeBatch) -> int | None:
         """Send changes to a watch. Return the number of bytes, or None if the client must read first."""
         assert isinstance(watcher, StreamWatch), "a stream gets events only for its own watches"
-        view, call = watcher.filter, self._call
+        try:
+            return self._send_events(watcher, batch)
+        except Exception as error:  # noqa: BLE001
+            self.call.abort(error)
+            return 0
+
+    def _send_events(self, watcher: StreamWatch, batch: ChangeBatch) -> int | None:
+        view, call = watcher.filter, self.call
         made = batch.packed.get(view)
         if made is None:
             events = b"".join(_events(batch, view))
@@ -378,7 +385,7 @@ class WatchStream:
     def _schedule_progress(self) -> None:
         host, every = self._member.host, self._service.progress_interval
         self._timer = host.clock.call_at(
-            host.clock.now() + every + roll(host.dice, max(1, every // 10)), self._notify_progress
+            host.clock.now() + every + roll(host.dice, max(1, every // 10)), self.call.guarded(self._notify_progress)
         )
 
     def _notify_progress(self) -> None:
@@ -386,7 +393,8 @@ class WatchStream:
         self._schedule_progress()
         for watch in self.watches.values():
             if watch.notify and watch.quiet and not watch.ended:
-                self._watchers.request_progress(watch, (watch,), self, partial(self._send_progress, watch.id))
+                send = partial(self.call.attempt, self._send_progress, watch.id)
+                self._watchers.request_progress(watch, (watch,), self, send)
             watch.quiet = True
         self._service.schedule()
 

@@ -120,7 +120,7 @@ def write_message(message: str) -> bytes:
     """Encode a `grpc-message`: UTF-8 with percent-encoding, except for printable ASCII."""
     from urllib.parse import quote  # Only failed calls have a message, so most clients never load this module.
 
-    return quote(message[:MAX_STATUS_MESSAGE_LENGTH], safe=_UNESCAPED).encode("ascii")
+    return quote(message[:MAX_STATUS_MESSAGE_LENGTH], safe=_UNESCAPED, errors="backslashreplace").encode("ascii")
 
 
 def encode_binary(value: bytes) -> str:

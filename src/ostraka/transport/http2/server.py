@@ -11,8 +11,9 @@ Evidence: tests/transport/http2/test_server_protocol.py, test_pair.py, test_grpc
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from struct import Struct
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
@@ -132,12 +133,26 @@ class Route:
         self.stream = stream
 
 
+def _raise(path: str, error: Exception) -> None:
+    raise error
+
+
+def internal_error_text(error: Exception) -> str:
+    """The message of a call that an unexpected error has ended. The error's text may contain other users' data."""
+    return (
+        f"ostraka: internal error ({type(error).__name__}): the request may have been executed; please report it with "
+        "the log of this member"
+    )
+
+
 class Router:
     """The methods of a server, by path. One router serves all its connections."""
 
     def __init__(self) -> None:
         self.routes: dict[str, Route] = {}
         self.fields: list[tuple[bytes, bytes]] = []  # Additional header fields of every reply.
+        # Called with the path of a call and an unexpected error in it. If it returns, only this call fails.
+        self.on_error: Callable[[str, Exception], None] = _raise
         self._services: set[str] = set()
 
     def unary(self, path: str, handler: UnaryHandler) -> None:
@@ -237,6 +252,24 @@ class ServerCall(Stream):
         """True if a message or the final status was sent."""
         return self._headers_sent or bool(self.state & HALF_CLOSED_LOCAL)
 
+    # Methods that keep an unexpected error within the call.
+
+    def attempt(self, act: Callable[..., object], *arguments: Any) -> None:
+        """Do a part of this call's work. An exception aborts the call."""
+        try:
+            act(*arguments)
+        except Exception as error:  # noqa: BLE001
+            self.abort(error)
+
+    def guarded(self, callback: Callable[..., object]) -> Callable[..., None]:
+        """Wrap a callback or timer that continues this call, so that an exception aborts the call."""
+        return partial(self.attempt, callback)
+
+    def abort(self, error: Exception) -> None:
+        """Report an unexpected error, and end the call with INTERNAL. Its handler sees a cancellation."""
+        self._server.router.on_error(self.head.path, error)
+        self.refuse_input(Status.INTERNAL, internal_error_text(error))
+
     # Methods that answer the call.
 
     def reply(self, message: bytes) -> None:
@@ -253,6 +286,9 @@ class ServerCall(Stream):
             and size <= server.send_window
             and size <= server.peer_stream_window + self.window
         ):
+            trailers = reply_format.trailers
+            if self.reply_trailers is not None:
+                trailers += self.reply_trailers()
             server.send_window -= size
             self.state = HALF_CLOSED_REMOTE | HALF_CLOSED_LOCAL | CLOSED
             self.on_cancel = None
@@ -261,9 +297,6 @@ class ServerCall(Stream):
             out = server.out
             if not out:
                 server.on_output()
-            trailers = reply_format.trailers
-            if self.reply_trailers is not None:
-                trailers += self.reply_trailers()
             out.append(reply_format.encode(stream_id, message, trailers))
         else:
             self.send(message)
@@ -301,8 +334,8 @@ class ServerCall(Stream):
         if self.state & (HALF_CLOSED_LOCAL | CLOSED):
             return
         if self._headers_sent and not status and not message and not trailers:
-            block = self._server.ok_trailers() if self.outbox is None else _LITERAL_TRAILERS
-            self.end_stream(block if self.reply_trailers is None else block + self.reply_trailers())
+            own = b"" if self.reply_trailers is None else self.reply_trailers()
+            self.end_stream((self._server.ok_trailers() if self.outbox is None else _LITERAL_TRAILERS) + own)
             return
         block = literal(b"grpc-status", b"%d" % status)
         if message:
@@ -319,7 +352,7 @@ class ServerCall(Stream):
 
     def message_arrived(self, message: bytes) -> None:
         if self._receiver is not None:
-            self._receiver.on_message(message)
+            self.attempt(self._receiver.on_message, message)
         elif self._message is None:
             self._message = message
         else:
@@ -327,7 +360,7 @@ class ServerCall(Stream):
 
     def input_ended(self) -> None:
         if self._receiver is not None:
-            self._receiver.on_half_close()
+            self.attempt(self._receiver.on_half_close)
         elif self.unary is not None and self._message is not None:
             message, self._message = self._message, None
             self.handle_in_turn(message)
@@ -344,14 +377,14 @@ class ServerCall(Stream):
     def handle(self, message: bytes) -> None:
         """Handle the request of a unary call."""
         assert self.unary is not None, "a streaming call has a receiver"
-        self.unary(self, message)
+        self.attempt(self.unary, self, message)
 
     def drained(self) -> None:
         if self._receiver is not None:
-            self._receiver.on_drained()
+            self.attempt(self._receiver.on_drained)
         elif self.on_drained is not None:
             on_drained, self.on_drained = self.on_drained, None
-            on_drained()
+            self.attempt(on_drained)
 
     def send_end(self, trailers: bytes) -> None:
         connection = self._server
@@ -368,12 +401,12 @@ class ServerCall(Stream):
             on_cancel = self._release_handlers()
             self.finish(status, message)
             if on_cancel is not None:
-                on_cancel()
+                self.attempt(on_cancel)
 
     def aborted(self, status: Status, reason: str, refused: bool) -> None:
         on_cancel = self._release_handlers()
         if on_cancel is not None and not self.state & HALF_CLOSED_LOCAL:
-            on_cancel()
+            self.attempt(on_cancel)
 
     def expire(self) -> None:
         """End the call, because its deadline has passed."""
@@ -393,14 +426,17 @@ class ServerCall(Stream):
         if self.head.content_length is not None:
             self.inbox = Inbox(self.head.content_length)
         if route.stream is not None:
-            self._receiver = route.stream(self)
+            try:
+                self._receiver = route.stream(self)
+            except Exception as error:  # noqa: BLE001
+                self.abort(error)
 
 
 class ServerConnection(Connection[ServerCall]):
     """The server side of a client's connection. It calls the handlers of `Router`; `Connection` explains its use.
 
-    `feed`, `expire`, `lost`, `close` and `resume_writing` call handlers. They also raise the handlers' exceptions, and
-    the connection can't be used after that.
+    `feed`, `expire`, `lost`, `close` and `resume_writing` call handlers, whose exceptions go to `Router.on_error`. If
+    that raises them, the connection can't be used any more.
     """
 
     def __init__(
@@ -419,7 +455,7 @@ class ServerConnection(Connection[ServerCall]):
         # Early resets are counted in periods. The pair: the start of the period, and the streams opened before it.
         self._early_resets = self._expired = 0
         self._early_resets_since: tuple[Instant, int] = (now - EARLY_RESETS_PERIOD, 0)
-        self._router = router
+        self.router = router
         self._last_id = 0  # The id of the last stream that the client has opened.
         # Requests with this head are given to the handler together: see `ServerCall.allow_batches`.
         self.batched_head: RequestHead | None = None
@@ -506,7 +542,7 @@ class ServerConnection(Connection[ServerCall]):
             after = self._answer_batch(head, stream_id, data, start, end)
             if after:
                 return after
-        route = self._router.routes.get(head.path)
+        route = self.router.routes.get(head.path)
         self._last_id = stream_id
         if head.error is not None or route is None or self.draining or len(self.streams) >= self.max_streams:
             self._refuse_request(stream_id, ends, head)
@@ -536,7 +572,11 @@ class ServerConnection(Connection[ServerCall]):
             return 0
         streams, messages, after = batch
         prefixes = PREFIX.size * len(streams)
-        reply = handler(head, messages, min(self.send_window, self.peer_stream_window) - prefixes)
+        try:
+            reply = handler(head, messages, min(self.send_window, self.peer_stream_window) - prefixes)
+        except Exception as error:  # noqa: BLE001
+            self.router.on_error(head.path, error)
+            reply = None  # The requests are handled one by one, so that only the faulty one fails.
         if reply is None:
             self._unbatched = streams[-1]
             return 0
@@ -566,7 +606,10 @@ class ServerConnection(Connection[ServerCall]):
                 if self.consumed >= CONNECTION_UPDATE_BYTES:
                     self.consume(0)
                 call.state = HALF_CLOSED_REMOTE
-                unary(call, data[start + 5 : end])
+                try:  # Faster than `call.attempt`.
+                    unary(call, data[start + 5 : end])
+                except Exception as error:  # noqa: BLE001
+                    call.abort(error)
                 return
         self.data_on_open(call, flags, data[start:end], size)
 
@@ -635,7 +678,7 @@ class ServerConnection(Connection[ServerCall]):
             return
         if head.error is None:
             http = 200
-            status, text = self._router.explain(head.path)
+            status, text = self.router.explain(head.path)
         else:
             http, status, text = head.error
         if not http:

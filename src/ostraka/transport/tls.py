@@ -28,9 +28,8 @@ if TYPE_CHECKING:  # Not imported at run time, so that `ostraka serve --help` st
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 TLS13_SUITES: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 """Cipher suites of TLS 1.3, which are always allowed, as in Go."""
-ALPN: Final = ("http/1.1", "h2")
-"""Protocols of the clients' port, in order of preference. curl and browsers offer both, and get HTTP/1.1 for the JSON
-gateway and metrics. gRPC clients offer only `h2`."""
+ALPN: Final = ("h2", "http/1.1")
+"""Protocols of the clients' port, in order of preference. A reverse proxy offers both, and needs `h2` for gRPC."""
 
 # `pem` is imported where files are read, since its library takes longer to load than the rest of TLS.
 

@@ -1,6 +1,7 @@
 """The clients' port. The first bytes of a connection decide between gRPC and HTTP/1.1.
 
 gRPC connections wait until this member is ready to serve clients, as etcd's do. So clients use other members meanwhile.
+Other requests don't wait, also in HTTP/2 (`http2_bridge`).
 
 The output of a gRPC connection is collected and written once in each turn of the loop. The server stops reading from a
 client that does not read, so its unread replies are bounded. Large input is processed in parts (`fair_scheduler`). A
@@ -23,6 +24,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, cast
 
+from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.connections.backpressure import unread_bytes
 from ostraka.server.connections.decompression import DecompressionQueue
@@ -33,6 +35,7 @@ from ostraka.server.connections.fair_scheduler import (
     IMMEDIATE_TIME,
     FairScheduler,
 )
+from ostraka.server.connections.first_request import FirstRequest
 from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import BACKLOG
@@ -45,7 +48,7 @@ from ostraka.server.services.member import Member
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.frames import PREFACE
-from ostraka.transport.http2.server import MAX_STREAMS, Router, ServerConnection
+from ostraka.transport.http2.server import MAX_STREAMS, Receiver, Route, Router, ServerCall, ServerConnection
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TLS_HANDSHAKE, TlsAcceptor, address_text
 
@@ -361,7 +364,7 @@ class ProtocolDetector(asyncio.Protocol):
     def __init__(
         self, listener: Listener, monitoring: bool, has_tls: bool = False, refusal: str = "", keyspace: str = ""
     ) -> None:
-        """`monitoring`: the connection gets only metrics and health checks, by HTTP/1.1.
+        """`monitoring`: the connection gets only metrics and health checks.
 
         `refusal`: the error that the client gets for every request; "" if it is served. `keyspace`: the name of the
         keyspace to which the port belongs; "": the client names it.
@@ -373,6 +376,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._keyspace: Final = keyspace
         self._transport: asyncio.Transport
         self.is_early = False  # True for a gRPC connection while this member isn't ready.
+        self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
         self._data = b""
         self.is_http1 = False
         self._probing: asyncio.Task[None] | None = None  # Answers a health probe without the HTTP/1.1 server.
@@ -387,7 +391,7 @@ class ProtocolDetector(asyncio.Protocol):
             self._transport.abort()
             return
         sock = transport.get_extra_info("socket")
-        if sock.family != socket.AF_UNIX:
+        if sock is not None and sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._listener.undecided[self] = 0
@@ -405,22 +409,31 @@ class ProtocolDetector(asyncio.Protocol):
         if self._refusal:
             self._refuse(self._refusal)
             return
-        if self._data.startswith(HTTP2_START) and not self._monitoring:
-            self.is_early = not self._listener.member.ready
-            if not self.is_early:
-                self._switch_to(self._grpc())
-            elif len(self._data) > MAX_EARLY_BYTES:
-                self._transport.pause_reading()
+        if self._data.startswith(HTTP2_START):
+            self._begin_http2()
         elif data[:1] == TLS_HANDSHAKE and len(self._data) == len(data):
             self._listener.log_problem(address_text(self._transport.get_extra_info("peername")), TLS_UNSUPPORTED)
             self._refuse(TLS_UNSUPPORTED)
         elif not data[:1].isalpha() and len(self._data) == len(data):  # Noise, not a request.
             self._transport.pause_reading()
             self._listener.undecided[self] = FIRST_BYTES_TICKS - PENALTY_TICKS
-        elif self._monitoring or not HTTP2_START.startswith(self._data):
+        elif not HTTP2_START.startswith(self._data):
             self.is_http1 = True
             self._transport.pause_reading()
             self._listener.scheduler.enqueue(self)
+
+    def _begin_http2(self) -> None:
+        """Serve this connection, unless it is one for gRPC, and this member is not ready."""
+        member = self._listener.member
+        if self._monitoring or member.ready:
+            self._switch_to(self._grpc())
+            return
+        self.is_early = True
+        self._first_request = self._first_request or FirstRequest()
+        if self._first_request.is_plain(self._data):
+            self._refuse_calls(RefusingRouter(f"ostraka: {member.unready}", NotExecuted))
+        elif len(self._data) > MAX_EARLY_BYTES:
+            self._transport.pause_reading()
 
     def _refuse(self, reason: str) -> None:
         """Answer with this error, in gRPC or HTTP/1.1."""
@@ -432,7 +445,7 @@ class ProtocolDetector(asyncio.Protocol):
 
     def _refuse_calls(self, router: RefusingRouter) -> None:
         """Refuse the calls of this connection, and end it soon, since the client's next one may be accepted."""
-        protocol = GrpcProtocol(self._listener, router)
+        protocol = self._grpc(router)
         self._switch_to(protocol)
         self._listener.loop.call_later(PENALTY_TICKS * TICK_SECONDS, protocol.connection.shutdown)
 
@@ -446,8 +459,11 @@ class ProtocolDetector(asyncio.Protocol):
     async def _answer_probe(self, path: str, query: str) -> None:
         self._answer(*await self._listener.probes.respond(path, query))
 
-    def _grpc(self) -> GrpcProtocol:
-        return GrpcProtocol(self._listener, self._listener.keyspace_routers.get(self._keyspace))
+    def _grpc(self, refusing: Router | None = None) -> GrpcProtocol:
+        listener = self._listener
+        router = refusing or (Router() if self._monitoring else listener.keyspace_routers.get(self._keyspace))
+        make_plain = partial(ProtocolDetector, listener, self._monitoring, False, self._refusal, self._keyspace)
+        return GrpcProtocol(listener, router, make_plain)
 
     def start_grpc(self) -> None:
         """Serve this connection if it is a gRPC connection, because the member is ready now."""
@@ -498,9 +514,10 @@ class ProtocolDetector(asyncio.Protocol):
 class GrpcProtocol(asyncio.Protocol):
     """The connection of a gRPC client."""
 
-    def __init__(self, listener: Listener, router: Router | None = None) -> None:
-        """`router`: the methods for this client, if not all."""
+    def __init__(self, listener: Listener, router: Router | None, make_plain: Callable[[], asyncio.Protocol]) -> None:
+        """`router`: the methods for this client, if not all. `make_plain` makes the server of any other request."""
         self._listener: Final = listener
+        self._make_plain: Final = make_plain
         self._router: Final = router or listener.router
         self._traffic: Final = listener.traffic
         self.transport: asyncio.Transport
@@ -521,9 +538,15 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.client_address = str(address[0]) if isinstance(address, tuple) else ""
         self.connection.on_large_message = self._wait_for_decompression
         self.connection.on_large_request = listener.large_requests.handle
+        self.connection.plain_route = Route(None, self._serve_plain)
         self.connection.client_name = listener.client_name(transport)
         self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
         self.connection.spent = HEAVY_CLIENT_TIME // 2  # New clients get less time, since there may be many.
+
+    def _serve_plain(self, call: ServerCall) -> Receiver:
+        from ostraka.server.connections.http2_bridge import Http2Bridge  # Members with only gRPC save its memory.
+
+        return Http2Bridge(call, self._make_plain(), self.transport)
 
     def data_received(self, data: bytes) -> None:
         self._traffic.received += len(data)
@@ -659,6 +682,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._listener.scheduler.remove(self)
         self._listener.decompression.remove(self)
         self._listener.large_requests.forget(self)
+        self.connection.plain_route = None  # It refers to this object.
         self.connection.lost("the client is gone" if exc is None else str(exc))
 
 

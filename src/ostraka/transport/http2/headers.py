@@ -54,9 +54,11 @@ class RequestHead:
 
     `error` is None for a valid request. Otherwise it has the HTTP status, the gRPC status and the text of the response.
     The HTTP status 0 means that the fields are malformed.
+
+    `plain_fields` has all fields of a request that is not a gRPC call, and is empty otherwise.
     """
 
-    __slots__ = ("content_length", "encoding", "error", "has_options", "metadata", "path")
+    __slots__ = ("content_length", "encoding", "error", "has_options", "metadata", "path", "plain_fields")
 
     def __init__(
         self,
@@ -72,6 +74,7 @@ class RequestHead:
         self.encoding = encoding
         self.content_length = content_length
         self.error = error
+        self.plain_fields: Sequence[Field] = ()
 
 
 class ResponseHead:
@@ -262,7 +265,10 @@ def read_request(fields: Sequence[Field]) -> tuple[RequestHead, Duration | None]
             shown = named[b"grpc-timeout"].decode("latin-1")
             error = (400, Status.INTERNAL, f'malformed grpc-timeout: "{shown}"')
     encoding = named.get(b"grpc-encoding", b"identity").decode("latin-1")
-    return RequestHead(path.decode("latin-1"), _metadata(others), encoding, length, error), timeout
+    head = RequestHead(path.decode("latin-1"), _metadata(others), encoding, length, error)
+    if not _is_grpc(content_type):
+        head.plain_fields = [*pseudo.items(), *others]
+    return head, timeout
 
 
 def read_response(fields: Sequence[Field]) -> tuple[ResponseHead, None]:

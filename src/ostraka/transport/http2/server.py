@@ -31,6 +31,7 @@ from ostraka.transport.http2.frames import (
 )
 from ostraka.transport.http2.header_cache import REQUESTS, TRAILERS
 from ostraka.transport.http2.headers import (
+    Field,
     RequestHead,
     indexed_literal,
     literal,
@@ -348,6 +349,19 @@ class ServerCall(Stream):
         if status in _INVALID_CALL_STATUSES:
             self._server.count_invalid_call()
 
+    # Methods that answer a request that is not a gRPC call. `write` sends the body, and `end_stream` ends it.
+
+    def send_head(self, status: int, fields: Iterable[Field]) -> None:
+        """Send the HTTP status and the header fields."""
+        self._headers_sent = True
+        block = literal(b":status", b"%d" % status) + b"".join([literal(name, value) for name, value in fields])
+        self._server.emit_headers(self.id, block, False)
+
+    def reset(self, code: ErrorCode) -> None:
+        """End the stream without a complete response."""
+        self._release_handlers()
+        self._server.send_reset(self, code)
+
     # Implementation of the methods that `Stream` declares.
 
     def message_arrived(self, message: bytes) -> None:
@@ -388,7 +402,10 @@ class ServerCall(Stream):
 
     def send_end(self, trailers: bytes) -> None:
         connection = self._server
-        connection.emit_headers(self.id, trailers, True)
+        if trailers:
+            connection.emit_headers(self.id, trailers, True)
+        else:
+            connection.emit(frames.frame(frames.DATA, END_STREAM, self.id, b""))
         if self.state & HALF_CLOSED_REMOTE:
             connection.remove_stream(self)
         else:
@@ -425,6 +442,8 @@ class ServerCall(Stream):
         """Create the receiver of a streaming call, and the inbox if the request has a content-length."""
         if self.head.content_length is not None:
             self.inbox = Inbox(self.head.content_length)
+        if self.head.plain_fields:
+            self.open_inbox().is_plain = True
         if route.stream is not None:
             try:
                 self._receiver = route.stream(self)
@@ -463,6 +482,8 @@ class ServerConnection(Connection[ServerCall]):
         # Called with each unary request that came in several frames. The callback must call `ServerCall.handle`, now or
         # later. None: such requests are handled at once.
         self.on_large_request: Callable[[ServerCall, bytes], None] | None = None
+        # Serves requests that are not gRPC calls. Its receivers get the body in parts. None: they are refused.
+        self.plain_route: Route | None = None
         self._unbatched = 0  # Requests up to this stream can't be answered together.
         self._response_headers = _FIRST_HEADERS
         self._ok_trailers = _FIRST_TRAILERS
@@ -544,7 +565,9 @@ class ServerConnection(Connection[ServerCall]):
                 return after
         route = self.router.routes.get(head.path)
         self._last_id = stream_id
-        if head.error is not None or route is None or self.draining or len(self.streams) >= self.max_streams:
+        if head.error is not None:
+            route = self.plain_route if head.plain_fields else None
+        if route is None or self.draining or len(self.streams) >= self.max_streams:
             self._refuse_request(stream_id, ends, head)
             return end
         deadline = None

@@ -53,6 +53,7 @@ class Inbox:
         "end_delivered",
         "held",
         "is_delivering",
+        "is_plain",
         "needed_bytes",
         "on_answered",
         "paused",
@@ -62,6 +63,7 @@ class Inbox:
     def __init__(self, content_length: int | None) -> None:
         self.data = bytearray()
         self.needed_bytes = PREFIX.size  # The next message can't be complete before `data` has this length.
+        self.is_plain = False  # True if the data is not divided into gRPC messages.
         self.paused = False
         self.is_delivering = False  # True while `_deliver_messages` runs.
         self.end_delivered = False
@@ -194,7 +196,7 @@ class Stream:
 
     def _deliver(self, inbox: Inbox) -> None:
         """Deliver the complete messages, and the end of the input. Then allow the peer to send more."""
-        if len(inbox.data) >= inbox.needed_bytes or self.over:
+        if len(inbox.data) >= inbox.needed_bytes or self.over or inbox.is_plain:
             inbox.is_delivering = True
             self._deliver_messages(inbox)
             inbox.is_delivering = False
@@ -220,6 +222,9 @@ class Stream:
         data = inbox.data
         size, at = len(data), 0
         inbox.needed_bytes = PREFIX.size
+        if inbox.is_plain and size and not inbox.paused and not self.over:
+            at = size
+            self.message_arrived(bytes(data))
         while not inbox.paused and not self.over and size - at >= PREFIX.size:
             compressed, length = read_prefix(data, at)
             known = not compressed or (compressed == 1 and self.encoding() in ENCODINGS)

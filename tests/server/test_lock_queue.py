@@ -17,6 +17,7 @@ from ostraka.translation.locks import FENCING_TOKEN
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World
+from .users import administer, enable
 
 CAMPAIGN, PROCLAIM, LEADER, OBSERVE, RESIGN = (
     f"/v3electionpb.Election/{name}" for name in ("Campaign", "Proclaim", "Leader", "Observe", "Resign")
@@ -70,6 +71,32 @@ def test_a_lock_is_granted_in_the_order_of_the_requests() -> None:
     world.decided(REVOKE, etcd.LeaseRevokeRequest(ID=3))
     world.settle()
     assert METHODS[LOCK].response.FromString(waiting[1][0].body).key == b"l/2"
+
+
+def test_the_work_of_a_waiter_does_not_grow_with_the_queue(monkeypatch) -> None:
+    world, rows = World(), []
+    root, scan = enable(world), world.group.table.scan
+    monkeypatch.setattr(world.group.table, "scan", lambda *bounds: (rows.append(row) or row for row in scan(*bounds)))
+    calls = []
+    for _ in range(100):
+        calls.append(world.call(LOCK, METHODS[LOCK].request(name=b"l"), token=root))
+        world.settle()
+    administer(world, "RoleAdd", root, name="other")
+    for call in calls:
+        world.settle()
+        world.decided(
+            UNLOCK, METHODS[UNLOCK].request(key=METHODS[LOCK].response.FromString(call[0].body).key), token=root
+        )
+    assert len(rows) < len(calls)
+
+
+def test_a_key_of_a_million_slashes_does_not_block_observers_or_waiters() -> None:
+    world = Calls()
+    observing = world.stream(OBSERVE, METHODS[OBSERVE].request(name=b"/"))
+    world.reply(LOCK, name=b"l", lease=1)
+    world.ask(LOCK, name=b"l", lease=2)
+    world.do(c.Put(b"/" * 1_000_000))
+    assert len(observing.heard[0].kv.key) == 1_000_000
 
 
 def test_fencing_tokens_increase() -> None:

@@ -18,6 +18,7 @@ from ostraka.model.requests import Entry
 from ostraka.server.services.calls import command_handler, linearizable_handler, parse_message, parse_request, refuse
 from ostraka.server.services.lock_queue import LockCall, LockQueue, LockWaiter
 from ostraka.server.services.member import Member
+from ostraka.server.services.queue_index import ByQueue
 from ostraka.translation.elections import (
     CAMPAIGN,
     LEADER,
@@ -31,7 +32,7 @@ from ostraka.translation.elections import (
     resign_command,
     resign_response,
 )
-from ostraka.translation.locks import key_prefix, owner_query, queue_range
+from ostraka.translation.locks import owner_query, queue_range
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall
@@ -46,7 +47,7 @@ class Election:
     def __init__(self, member: Member, queue: LockQueue) -> None:
         self.member: Final = member
         self.queue: Final = queue
-        self.observers: Final[dict[bytes, dict[Observer, None]]] = {}  # By the key prefix of the observed name.
+        self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()
         member.group.observers.append(self._applied)
         member.group.on_installed.append(self._installed)
         member.access.on_change.append(self._permissions_changed)
@@ -113,28 +114,26 @@ class Election:
             return
         touched: dict[Observer, None] = {}
         for change in outcome.changes:
-            slash = change.key.find(b"/")
-            while slash >= 0:  # A name may have slashes, too.
-                for observer in self.observers.get(change.key[: slash + 1], ()):
+            for observers in self.observers.containing(change.key):
+                for observer in list(observers):
                     observer.call.attempt(observer.on_change, change)
                     touched[observer] = None
-                slash = change.key.find(b"/", slash + 1)
         for observer in touched:
             observer.call.attempt(observer.read_leader_if_needed)
 
     def _installed(self) -> None:
-        for observers in list(self.observers.values()):
+        for observers in list(self.observers):
             for observer in list(observers):
                 observer.call.attempt(observer.read_leader)
 
     def _permissions_changed(self) -> None:
         """End the streams whose users have lost the permission to read the election."""
-        for observers in list(self.observers.values()):
+        for observers in list(self.observers):
             for observer in list(observers):
                 observer.call.attempt(observer.end_if_refused)
 
     def _stop(self) -> None:
-        for observers in list(self.observers.values()):
+        for observers in list(self.observers):
             for observer in list(observers):
                 observer.end(SERVER_STOPPED)
 
@@ -224,7 +223,7 @@ class Observer:
             self.end(self._service.member.refusal(error))
             return
         assert self._name is not None, "it was asked for"
-        self._service.observers.setdefault(key_prefix(self._name), {})[self] = None
+        self._service.observers.setdefault(self._name, {})[self] = None
         self.end_if_refused()
         self.read_leader()
 
@@ -246,9 +245,7 @@ class Observer:
     def _close(self) -> None:
         self._ended = True
         self._service.member.forget_stream(self.call)
-        if self._name is not None:
-            prefix = key_prefix(self._name)
-            observers = self._service.observers.get(prefix, {})
+        if self._name is not None and (observers := self._service.observers.get(self._name)) is not None:
             observers.pop(self, None)
             if not observers:
-                self._service.observers.pop(prefix, None)
+                self._service.observers.remove(self._name)

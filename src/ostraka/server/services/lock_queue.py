@@ -14,7 +14,7 @@ Evidence: tests/server/test_lock_queue.py, tests/simulation/test_locks.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from ostraka.api.packing import Packer
@@ -36,7 +36,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.error_messages import AUTH_OLD_REVISION
-from ostraka.database.etcd_enums import CompareResult, CompareTarget, SortOrder, SortTarget
+from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.users import NOBODY, Caller
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.machine import Outcome
@@ -47,6 +47,7 @@ from ostraka.server.auth.access import AccessControl
 from ostraka.server.services.calls import Tally, refuse
 from ostraka.server.services.lease import new_id
 from ostraka.server.services.member import Member
+from ostraka.server.services.queue_index import ByQueue, QueueOrder
 from ostraka.translation.locks import (
     FENCING_TOKEN,
     NOT_LEADER,
@@ -64,6 +65,14 @@ Settled = Callable[[Failure | OstrakaError | None], None]
 """Called once: with None when the caller owns the name, or with the reason why it never will."""
 
 
+class _Name:
+    """The callers of one member for one name, with the order of the whole queue."""
+
+    def __init__(self) -> None:
+        self.waiters: Final[dict[LockWaiter, None]] = {}
+        self.order: QueueOrder | None = None  # None: it must be read from the state.
+
+
 class LockQueue:
     """All callers that wait at one member, by the key that each one waits for."""
 
@@ -74,9 +83,10 @@ class LockQueue:
         self.calls: Final[dict[LockCall, None]] = {}
         # The waiting callers, by the key whose deletion they wait for.
         self._waiting: Final[dict[bytes, dict[LockWaiter, None]]] = {}
+        self._names: Final[ByQueue[_Name]] = ByQueue()  # The names for which callers of this member have a key.
         group.observers.append(self._applied)
-        group.on_installed.append(self._check_all)
-        access.on_change.append(self._check_all)
+        group.on_installed.append(self._installed)
+        access.on_change.append(self._permissions_changed)
 
     def stop(self) -> None:
         """Refuse all waiting calls, since this member is about to stop."""
@@ -91,6 +101,17 @@ class LockQueue:
             self.host.fail(failure)
             return None
 
+    def predecessor(self, waiter: LockWaiter) -> bytes | None:
+        """The key that was created just before the waiter's; empty if there is none. None: this member has failed."""
+        name = self._names.get(waiter.name) or self._names.setdefault(waiter.name, _Name())
+        name.waiters[waiter] = None
+        if name.order is None:
+            found: RangeDone | None = self.query(Range(*queue_range(waiter.name), keys_only=True))
+            if found is None:
+                return None
+            name.order = QueueOrder(found.kvs)
+        return name.order.before(waiter.token)
+
     def wait_for_deletion(self, waiter: LockWaiter, key: bytes) -> None:
         """Call `waiter.check` when the key may have been deleted."""
         self._waiting.setdefault(key, {})[waiter] = None
@@ -103,23 +124,36 @@ class LockQueue:
             waiting.pop(waiter, None)
             if not waiting:
                 del self._waiting[waiter.awaited_key]
+        name = self._names.get(waiter.name)
+        if name is not None:
+            name.waiters.pop(waiter, None)
+            if not name.waiters:
+                self._names.remove(waiter.name)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if self._waiting:
+        if self._names:
             for change in outcome.changes:
-                if change.new is None and change.key in self._waiting:
-                    for waiter in self._waiting.pop(change.key):
-                        self.host.clock.call_soon(waiter.guarded(waiter.check))
+                for name in self._names.containing(change.key):
+                    if name.order is not None:
+                        name.order.apply(change)
+                if change.new is None:
+                    self._check_soon(self._waiting.pop(change.key, ()))
 
-    def _check_all(self) -> None:
-        """Let all waiters check the queue again.
+    def _installed(self) -> None:
+        """Let all waiters check the queue again, since a snapshot has no list of changes."""
+        for name in self._names:
+            name.order = None
+        while self._waiting:
+            self._check_soon(self._waiting.popitem()[1])
 
-        This is necessary after a change of permissions, and after a snapshot, which has no list of changes.
-        """
-        waiters = [waiter for waiting in self._waiting.values() for waiter in waiting]
-        self._waiting.clear()
+    def _check_soon(self, waiters: Iterable[LockWaiter]) -> None:
         for waiter in waiters:
             self.host.clock.call_soon(waiter.guarded(waiter.check))
+
+    def _permissions_changed(self) -> None:
+        for name in self._names:
+            for waiter in name.waiters:
+                self.host.clock.call_soon(waiter.guarded(waiter.end_if_refused))
 
 
 class LockWaiter:
@@ -147,7 +181,7 @@ class LockWaiter:
         self.awaited_key = b""
         self.queue: Final = queue
         self.guarded: Final = guarded
-        self._name: Final = name
+        self.name: Final = name
         self._value: Final = value
         self._settled: Final = settled
         self._user: Final = user
@@ -171,13 +205,13 @@ class LockWaiter:
 
     def check(self) -> None:
         """Wait for the key before ours, or confirm ownership if there is none."""
-        if self._is_finished or self._is_refused():
+        if self.end_if_refused():
             return
-        found = self._predecessor()
+        found = self.queue.predecessor(self)
         if found is None:
             self._settle(NotExecuted("this member has failed"))
-        elif found.kvs:
-            self.queue.wait_for_deletion(self, found.kvs[0].key)
+        elif found:
+            self.queue.wait_for_deletion(self, found)
         else:
             self.queue.group.read_index(self.guarded(self._confirm))
 
@@ -188,10 +222,11 @@ class LockWaiter:
             self._settle(done)
 
     def _put(self) -> None:
-        self.key = key = queue_key(self._name, self.lease)
+        self.key = key = queue_key(self.name, self.lease)
         absent = Compare(key, b"", CompareTarget.CREATE, CompareResult.EQUAL, 0)
-        # As in etcd, the key is not put if the user may not read the whole queue.
-        queue = (Range(*queue_range(self._name), limit=1, keys_only=True),) if self.queue.access.enabled else ()
+        # As in etcd, the key is not put if the user may not read the whole queue. A branch that is never
+        # executed needs this permission, too.
+        queue = (Txn((), (), (Range(*queue_range(self.name)),)),) if self.queue.access.enabled else ()
         self._propose(Txn((absent,), (Put(key, self._value, self.lease), *queue), (Range(key), *queue)), self._put_done)
 
     def _put_done(self, done: Any) -> None:
@@ -219,15 +254,14 @@ class LockWaiter:
 
         The applied state is recent enough: our command was executed here just now.
         """
-        before = self._predecessor()
-        if before is not None and not before.kvs and self._revision_if_present():
+        if self.queue.predecessor(self) == b"" and self._revision_if_present():
             self._settle(None)
         else:
             self.check()
 
     def _confirm(self, error: OstrakaError | None) -> None:
         """Take ownership if our key still exists, now that the applied state is known to be recent."""
-        if self._is_finished or self._is_refused():
+        if self.end_if_refused():
             return
         if error is not None:
             self._settle(error)
@@ -237,25 +271,14 @@ class LockWaiter:
         else:
             self._settle(SESSION_EXPIRED)
 
-    def _is_refused(self) -> bool:
-        """Give up if the user has lost the permission to read the queue."""
-        refusal = self.queue.access.read_refusal_now(self._user, *queue_range(self._name))
+    def end_if_refused(self) -> bool:
+        """Give up if the user has lost the permission to read the queue. Returns True if the waiter is finished."""
+        if self._is_finished:
+            return True
+        refusal = self.queue.access.read_refusal_now(self._user, *queue_range(self.name))
         if refusal is not None:
             self._settle(Failure(*refusal))
         return refusal is not None
-
-    def _predecessor(self) -> RangeDone | None:
-        """The key that was created just before ours."""
-        query = Range(
-            *queue_range(self._name),
-            1,
-            sort_order=SortOrder.DESCEND,
-            sort_target=SortTarget.CREATE,
-            keys_only=True,
-            max_create_revision=self.token - 1,
-        )
-        found: RangeDone | None = self.queue.query(query)
-        return found
 
     def _revision_if_present(self) -> int:
         """The applied revision if our key still exists, else 0."""
@@ -265,6 +288,7 @@ class LockWaiter:
 
     def _settle(self, result: Failure | OstrakaError | None) -> None:
         self._is_finished = True
+        self.queue.remove(self)
         if result is not None:
             self._clean_up()
         self._settled(result)

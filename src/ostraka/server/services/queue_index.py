@@ -1,0 +1,66 @@
+"""Indexes of the queues of locks and elections, so that no change or caller costs more in a longer queue."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator
+from typing import Final, Generic, TypeVar
+
+from ostraka.database.commands import KeyValue
+from ostraka.database.watch_index import Interval, WatchedRange, WatchIndex
+from ostraka.model.machine import Change
+from ostraka.translation.locks import queue_range
+
+T = TypeVar("T")
+
+
+class ByQueue(Generic[T]):
+    """A value for each name of a lock or election. It is also found by the keys in the name's queue."""
+
+    def __init__(self) -> None:
+        self._index: Final = WatchIndex()
+        self._by_name: Final[dict[bytes, WatchedRange]] = {}
+        self._values: Final[dict[WatchedRange, T]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._values)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._values.values())
+
+    def get(self, name: bytes) -> T | None:
+        return self._values[self._by_name[name]] if name in self._by_name else None
+
+    def setdefault(self, name: bytes, value: T) -> T:
+        self._by_name[name] = self._index.get_or_add(Interval(*queue_range(name)))
+        return self._values.setdefault(self._by_name[name], value)
+
+    def remove(self, name: bytes) -> None:
+        keys = self._by_name.pop(name)
+        self._index.remove(keys)
+        del self._values[keys]
+
+    def containing(self, key: bytes) -> list[T]:
+        """The values of all names whose queue has this key. There may be several, since names can have slashes."""
+        return [self._values[keys] for keys in self._index.containing(key)]
+
+
+class QueueOrder:
+    """The keys of one queue, in the order of their creation."""
+
+    def __init__(self, pairs: Iterable[KeyValue]) -> None:
+        self._created: Final = {pair.key: pair.create_revision for pair in pairs}
+        self._order: Final = sorted((revision, key) for key, revision in self._created.items())
+
+    def apply(self, change: Change) -> None:
+        """Follow the change of a key in this queue."""
+        if change.new is None:
+            del self._order[bisect_left(self._order, (self._created.pop(change.key), change.key))]
+        elif change.key not in self._created:
+            self._created[change.key] = change.new.create_revision
+            insort(self._order, (change.new.create_revision, change.key))
+
+    def before(self, revision: int) -> bytes:
+        """The last key that was created before this revision; empty if there is none."""
+        at = bisect_left(self._order, (revision, b""))
+        return self._order[at - 1][1] if at else b""

@@ -20,9 +20,10 @@ from ostraka.database.tokens import token_digest
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.auth.guard import NEEDS
+from ostraka.server.auth.guard import NEEDS, Need
+from ostraka.server.auth.jwt_tokens import JwtTokens
 from ostraka.server.process.auto_compaction import AutoCompaction
-from ostraka.server.process.config import Retention
+from ostraka.server.process.config import JwtSettings, Retention
 from ostraka.server.process.lease_expiry import LeaseExpiry
 from ostraka.transport.http2.errors import Status
 
@@ -37,6 +38,10 @@ LOCK, OBSERVE, CAMPAIGN = "/v3lockpb.Lock/Lock", "/v3electionpb.Election/Observe
 EMPTY = (Status.INVALID_ARGUMENT, "etcdserver: user name is empty")
 DENIED = (Status.PERMISSION_DENIED, "etcdserver: permission denied")
 INVALID = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
+
+
+NEW_PASSWORD = etcd.AuthUserChangePasswordRequest(name="ann", password="new")
+EMPTY_REQUESTS_SUCCEED = {"/etcdserverpb.KV/Txn"}  # It reads and writes nothing.
 
 
 @pytest.fixture
@@ -230,6 +235,52 @@ def test_a_watch_ends_when_its_user_loses_the_permission(either):
     assert lost.heard[-1].canceled and lost.heard[-1].watch_id == 0 and lost.heard[-1].cancel_reason
     assert not [event for reply in lost.heard[2:] for event in reply.events]
     assert kept.heard[-1].events[0].kv.value == b"still allowed"
+
+
+def test_a_watch_ends_with_the_password_of_its_user(either):
+    world = either
+    root = enable(world)
+    ended, other = watch(world, log_in(world, "ann"), b"a"), watch(world, root, b"a")
+    world.server.client_name = "ann"
+    certified = watch_without_token(world, b"a")
+    world.settle()
+    changed = world.call("/etcdserverpb.Auth/UserChangePassword", NEW_PASSWORD, token=root)
+    world.settle()
+    assert changed[0].status == Status.OK
+    world.decided(PUT, etcd.PutRequest(key=b"a"), token=root)
+    world.settle()
+    assert ended.heard[-1].canceled and "invalid auth token" in ended.heard[-1].cancel_reason
+    assert not any(reply.events for reply in ended.heard)
+    assert other.heard[-1].events and certified.heard[-1].events
+
+
+def test_waiting_for_a_lock_or_a_leader_ends_with_the_password(world):
+    root = enable(world)
+    ann, lock = log_in(world, "ann"), "/v3lockpb.Lock/Lock"
+    world.call(lock, METHODS[lock].request(name=b"a"), token=root)
+    waiting = world.call(lock, METHODS[lock].request(name=b"a"), token=ann)
+    observe = "/v3electionpb.Election/Observe"
+    observing = world.stream(observe, METHODS[observe].request(name=b"a"), token=ann)
+    world.settle()
+    assert not waiting and observing.outcome is None
+    world.call("/etcdserverpb.Auth/UserChangePassword", NEW_PASSWORD, token=root)
+    world.settle()
+    assert waiting[0].message == observing.outcome.message == "etcdserver: invalid auth token"
+
+
+def test_an_old_json_web_token_of_root_works_nowhere(world, tmp_path):
+    (tmp_path / "secret").write_bytes(bytes(range(64)))
+    world.member.access.tokens = JwtTokens(JwtSettings(method="HS256", private_key=tmp_path / "secret"))
+    old = enable(world)
+    administer(world, "UserChangePassword", old, name="root", password="new")
+    for path, method in METHODS.items():
+        if NEEDS.get(path) is not Need.NOTHING and not method.client_streaming:
+            request = method.request(**({"key": b"a"} if "key" in method.request.DESCRIPTOR.fields_by_name else {}))
+            outcomes = world.call(path, request, token=old)
+            world.settle()
+            assert outcomes[0].status != Status.OK or path in EMPTY_REQUESTS_SUCCEED, path
+    assert refused(world, "/etcdserverpb.Auth/UserList", etcd.AuthUserListRequest(), token=old)[1].endswith("is old")
+    administer(world, "UserList", log_in(world, "root", "new"))
 
 
 def test_callers_with_a_certificate_do_not_notice_that_authentication_is_enabled(world):

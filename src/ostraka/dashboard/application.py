@@ -104,7 +104,7 @@ class Dashboard:
     async def _show_findings(self, request: Request) -> Response:
         """The problems for a user who has logged in."""
         access = self._member.access
-        if access.enabled and access.tokens.caller(request.headers.get("authorization", ""), access.state) is None:
+        if access.enabled and isinstance(access.identify_token(request.headers.get("authorization", "")), tuple):
             return PlainTextResponse("the token is invalid: log in\n", status_code=401)
         return Response(msgspec.json.encode(self._listed_findings()), media_type="application/json", headers=headers())
 

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from ostraka.server.auth.jwt_tokens import JwtTokens
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
+_OLD_TOKEN: Final[Refusal] = (error_messages.AUTH_OLD_REVISION.code, error_messages.AUTH_OLD_REVISION.message)
 
 
 class AccessControl:
@@ -68,25 +69,35 @@ class AccessControl:
 
     def identify(self, call: ServerCall) -> Caller | Refusal:
         """The caller of this call. `NOBODY` if the call has neither a token nor a certificate."""
-        metadata = call.head.metadata
-        text = metadata["token"] if "token" in metadata else metadata.get("authorization")
+        text = _token_of(call)
         if text is not None:
-            token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
-            return self.tokens.caller(token, self.state) or INVALID_TOKEN
+            return self.identify_token(text)
         name = call.client_name
         return Caller(name, self.state.revision) if name else NOBODY
+
+    def identify_token(self, text: str) -> Caller | Refusal:
+        """The caller with this token. A JSON Web Token ends with each change of users or roles, also that of root."""
+        token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
+        caller = self.tokens.caller(token, self.state)
+        if caller is None:
+            return INVALID_TOKEN
+        return _OLD_TOKEN if self.enabled and caller.revision < self.state.revision else caller
 
     def identify_for_long(self, call: ServerCall) -> Caller | Refusal:
         """The caller of a long call: a watch, or the wait for a lock.
 
-        `read_refusal_now` checks its permissions repeatedly, and does not compare the auth revision.
+        `read_refusal_now` checks its permissions repeatedly, and does not compare the auth revision. A call with a
+        token ends when the password of its user changes.
         """
         caller = self.identify(call)
         if not self.enabled:  # It may be enabled while the call lasts.
             return caller if isinstance(caller, Caller) else NOBODY
-        if not isinstance(caller, Caller) or caller.revision >= self.state.revision:
+        if not isinstance(caller, Caller):
             return caller
-        return refusal_of(error_messages.AUTH_OLD_REVISION if caller.revision else error_messages.USER_EMPTY)
+        if not caller.revision:
+            return refusal_of(error_messages.USER_EMPTY)
+        user = self.state.user(caller.user)
+        return caller if user is None or _token_of(call) is None else Caller(user.name, caller.revision, user.password)
 
     def present(self, caller: Caller) -> Caller:
         """The same user, with the current auth revision."""
@@ -107,6 +118,9 @@ class AccessControl:
         self, caller: Caller, key: bytes, range_end: bytes = b"", keyspace: str = ""
     ) -> Refusal | None:
         """As `read_refusal`, for a caller that was identified before. `keyspace`: see `database.auth`."""
+        user = self.state.user(caller.user) if self.enabled and caller.password is not None else None
+        if user is not None and user.password != caller.password:
+            return INVALID_TOKEN
         return _refusal(self.state.read_error(self.present(caller), key, range_end, keyspace))
 
     def keyspace_refusal(self, call: ServerCall, keyspace: str) -> Refusal | None:
@@ -217,6 +231,11 @@ class AccessControl:
 def refusal_of(failure: Failure) -> Refusal:
     """The refusal with the code and the text of a database error."""
     return failure.code, failure.message
+
+
+def _token_of(call: ServerCall) -> str | None:
+    metadata = call.head.metadata
+    return metadata["token"] if "token" in metadata else metadata.get("authorization")
 
 
 def _wrap(caller: Caller, command: Command) -> ForUser:

@@ -13,6 +13,7 @@ from ostraka.errors import NotLeader
 from ostraka.model.requests import Members
 from ostraka.server.connections import gateway, large_requests
 from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
+from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.gateway import MAX_HELD_BYTES
 from ostraka.server.connections.http import KeyspacePort
 from ostraka.transport.http2 import Status
@@ -153,8 +154,6 @@ async def test_wrong_methods_and_paths_are_refused(request_, status, text):
     [
         ("grpc-timeout: x\r\n", 400, "invalid grpc-timeout: x"),
         ("grpc-metadata-te: x\r\n", 400, "'te' can't be a metadata key"),
-        ("origin: http://evil.example\r\n", 403, "a page of http://evil.example may not call"),
-        ("origin: http://x\r\n", 200, "header"),
         ("grpc-metadata-hasleader: true\r\n", 503, "etcdserver: no leader"),
     ],
 )
@@ -170,7 +169,7 @@ async def test_headers_are_checked(headers, status, text):
 @pytest.mark.parametrize("origins", [("https://a.example", "https://b.example"), ("*",)])
 @in_loop
 async def test_pages_of_allowed_origins_may_call_it(origins):
-    async with a_port(origins=origins) as port:
+    async with a_port(browsers=BrowserRules(origins)) as port:
         status, headers, _ = await port.http(
             "OPTIONS /v3/kv/range",
             "origin: https://a.example\r\naccess-control-request-method: POST\r\n"

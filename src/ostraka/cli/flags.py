@@ -166,6 +166,14 @@ SUPPORTED: tuple[Flag, ...] = (
         "",
         "Origins whose pages may use the JSON gateway from a browser, comma-separated: https://example.org; *: all.",
     ),
+    Flag(
+        "host-whitelist",
+        T,
+        "",
+        "Host names under which the JSON gateway and the dashboard are reached without TLS, comma-separated; *: all.\n"
+        "      IP addresses, localhost and the hosts of this member's client URLs are always accepted. Without this\n"
+        "      flag, only requests of browsers are checked.",
+    ),
     Flag("metrics", T, "basic", "extensive: also measure the durations of gRPC calls (grpc_server_handling_seconds)."),
     Flag("cert-file", T, "", "TLS certificate for clients, in PEM format, with the certificates of its issuers."),
     Flag("key-file", T, "", "Private key of --cert-file, in PEM format."),
@@ -250,7 +258,6 @@ SUPPORTED: tuple[Flag, ...] = (
 UNSUPPORTED: dict[str, tuple[str, str]] = {
     "ca-file": ("", "etcd 2's form of --trusted-ca-file"),
     "peer-ca-file": ("", "etcd 2's form of --peer-trusted-ca-file"),
-    "host-whitelist": ("*", "checking the Host header"),
     "force-new-cluster": (
         "false",
         "a new cluster from this member alone (safer: `ostraka recover`, with the data of all survivors)",

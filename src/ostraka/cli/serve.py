@@ -135,6 +135,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         ),
         has_gateway=text.get("enable-grpc-gateway", "true") in TRUE,
         cors=_list(settings, "cors"),
+        host_whitelist=_list(settings, "host-whitelist"),
         extensive_metrics=_one_of(settings, "metrics", ("basic", "extensive"), "basic") == "extensive",
         log_level=LOG_LEVELS[_one_of(settings, "log-level", tuple(LOG_LEVELS), "info")],
         log_format=_one_of(settings, "log-format", logs.FORMATS, default.log_format),

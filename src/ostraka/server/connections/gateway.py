@@ -5,8 +5,7 @@ the services apply the same limits, deadlines and flow control as to other calls
 line, each as `{"result": ...}`. Its request body may hold several objects, and may be sent while replies come.
 
 Departs:  an invalid document is a client error (400) in a stream, too, where etcd answers 500 or nothing. With
-          `?utf8=1`, keys and values are plain text. Our additions to etcd's error texts are in `details`. A browser
-          page of another origin is refused unless --cors allows it, since writes need no password.
+          `?utf8=1`, keys and values are plain text. Our additions to etcd's error texts are in `details`.
 Evidence: tests/server/test_gateway.py; tests/server/test_gateway_against_etcd.py.
 """
 
@@ -19,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from http import HTTPStatus
 from itertools import chain
 from typing import Any, Final
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs
 
 from google.protobuf.message import EncodeError
 from starlette.types import Receive, Scope, Send
@@ -84,14 +83,10 @@ class RequestRefused(Exception):
 class Gateway:
     """Serves the paths of one member, as an ASGI application."""
 
-    def __init__(
-        self, member: Member, router: Router, now: Callable[[], Instant] = now, origins: Sequence[str] = ()
-    ) -> None:
-        """`origins`: see `HttpPages`."""
+    def __init__(self, member: Member, router: Router, now: Callable[[], Instant] = now) -> None:
         self.member: Final = member
         self.router: Final = router
         self.now: Final = now
-        self.origins: Final = origins
         self.max_message_bytes: Final = member.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.max_body_bytes: Final = 2 * self.max_message_bytes  # JSON is longer, because of base64.
         self.exchanges: Final[dict[Exchange, None]] = {}
@@ -280,7 +275,7 @@ class Exchange:
 
     def _metadata(self) -> tuple[list[tuple[str, str]], Instant | None]:
         """The call's metadata and its deadline, from the HTTP headers."""
-        metadata, deadline, host, origin = [], None, b"", b""
+        metadata, deadline = [], None
         for name, value in self._headers:
             if name == b"authorization":
                 metadata.append(("token", value.decode("latin-1")))
@@ -293,15 +288,6 @@ class Exchange:
                 if timeout is None:
                     raise RequestRefused(Status.INVALID_ARGUMENT, f"invalid grpc-timeout: {value.decode('latin-1')}")
                 deadline = self.gateway.now() + timeout
-            elif name == b"host":
-                host = value
-            elif name == b"origin":
-                origin = value
-        if origin and urlsplit(origin).netloc != host and not {"*", origin.decode("latin-1")} & {*self.gateway.origins}:
-            raise RequestRefused(
-                Status.PERMISSION_DENIED,
-                f"ostraka: a page of {origin.decode('latin-1')} may not call this server from a browser: see --cors",
-            )
         return metadata, deadline
 
     async def _read_first(self, documents: ObjectReader) -> list[bytes]:
@@ -453,10 +439,7 @@ class Exchange:
             self._call.resume()
 
     async def _send_error(self, outcome: Outcome) -> None:
-        text = outcome.message
-        said = {"error": text, "code": int(outcome.status), "message": text, **_details(outcome)}
-        status = HTTP_OF.get(Status(outcome.status), 500)
-        await _send_response(self._send, status, _compact(said).encode(), fields=self.gateway.router.fields)
+        await send_error(self._send, outcome, self.gateway.router.fields)
 
     async def _start(self, status: int, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
         self._begun = True
@@ -467,6 +450,13 @@ class Exchange:
         """Send a part of the body. Waits for a slow client, and lets other tasks run."""
         await self._send({"type": "http.response.body", "body": text.encode(), "more_body": True})
         await asyncio.sleep(0)
+
+
+async def send_error(send: Send, outcome: Outcome, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
+    """Send an error as a whole response."""
+    text = outcome.message
+    said = {"error": text, "code": int(outcome.status), "message": text, **_details(outcome)}
+    await _send_response(send, HTTP_OF.get(Status(outcome.status), 500), _compact(said).encode(), fields=fields)
 
 
 def _split(documents: ObjectReader, data: bytes) -> Iterator[bytes]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Sequence
 from typing import Final
 
 import h11
@@ -22,6 +21,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
 from ostraka.api.services import KEYSPACE
+from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.gateway import Gateway
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
@@ -46,14 +46,15 @@ class HttpPages:
         registry: CollectorRegistry,
         router: Router,
         has_gateway: bool = True,
-        origins: Sequence[str] = (),
+        browsers: BrowserRules | None = None,
         dashboard: ASGIApp | None = None,
     ) -> None:
         """`router` serves the calls of the JSON gateway, if there is one. `dashboard` serves the pages below /ui.
 
-        `origins`: other origins whose pages may call it from a browser, such as `https://example.org`; `*`: all.
+        `browsers`: the rules for requests to both.
         """
-        self.gateway: Final = Gateway(member, router, origins=origins)
+        browsers = browsers or BrowserRules()
+        self.gateway: Final = Gateway(member, router)
         self.registry: Final = registry
         self._probes: Final = probes
         registry.register(ProbeMetrics(probes))
@@ -61,10 +62,12 @@ class HttpPages:
         monitoring = [*routes, Route("/metrics", self.metrics, methods=["GET"])]
         others: list[BaseRoute] = [Route("/version", self.version, methods=["GET"])]
         if dashboard is not None and has_gateway:
-            others.append(Mount("/ui", dashboard))
+            others.append(Mount("/ui", browsers.guard(dashboard, for_browsers=True)))
         if has_gateway:
-            others += [Route(f"/{version}/{{method:path}}", self.gateway) for version in ("v3", "v3beta", "v3alpha")]
+            gateway = browsers.guard(self.gateway)
+            others += [Route(f"/{version}/{{method:path}}", gateway) for version in ("v3", "v3beta", "v3alpha")]
         handlers = {404: _not_found, 405: _not_allowed}
+        origins = browsers.origins
         cors = Middleware(CORSMiddleware, allow_origins=origins, allow_methods=("GET", "POST"), allow_headers=("*",))
         self.app: Final = Starlette(
             routes=monitoring + others, exception_handlers=handlers, middleware=[cors] if origins else []
@@ -124,7 +127,7 @@ class OriginForm:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if origin := ORIGIN.match(scope["path"]):
             headers = [field for field in scope["headers"] if field[0] != b"host"]
-            headers.append((b"host", origin[1].encode("latin-1")))
+            headers.append((b"host", origin[1].encode("latin-1", "replace")))
             scope = {**scope, "path": scope["path"][origin.end() :] or "/", "headers": headers}
         await self._app(scope, receive, send)
 

@@ -337,14 +337,17 @@ class Server:
 
     def _make_http1(self, router: Router, traffic: Traffic, activity: Activity) -> Http1Server:
         """Load the HTTP/1.1 server with its pages. The listener calls this in a thread: see `Listener.load_http1`."""
+        from ostraka.server.connections.browsers import BrowserRules
         from ostraka.server.connections.http import Http1Server, HttpPages
         from ostraka.server.process.metrics import metrics_registry
 
         config, member = self.config, self.member
         dashboard = self._make_dashboard(member, config, router) if self._make_dashboard is not None else None
         registry = metrics_registry(member, traffic, activity)
+        own_urls = (*config.advertise_client_urls, *config.listen_client_urls)
+        browsers = BrowserRules(config.cors, config.host_whitelist, own_urls)
         return Http1Server(
-            HttpPages(member, self.listener.probes, registry, router, config.has_gateway, config.cors, dashboard),
+            HttpPages(member, self.listener.probes, registry, router, config.has_gateway, browsers, dashboard),
             self.loop,
         )
 

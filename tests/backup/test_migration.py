@@ -24,7 +24,7 @@ from ostraka.cli.cluster import SERVE, Cluster, Node
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import Put
 from ostraka.errors import Compacted, EventsLost, PermissionDenied, Refused
-from tests.backup.test_restore import saved
+from tests.backup.test_restore import backup_file, saved  # noqa: F401
 from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -187,7 +187,7 @@ def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
                 client.range("kept", revision=seen)
             found = client.range(prefix="")
             assert [(pair.key, pair.value) for pair in found.kvs] == [(b"kept", b"1")]
-            assert found.revision == seen + 1_000_000_000
+            assert found.revision > seen + 1_000_000_000
             assert client.put("new", "1").revision == found.revision + 1
         hashkv = partial(tool, "etcdctl", *ROOT, "endpoint", "hashkv", "--endpoints")
         until(
@@ -200,6 +200,24 @@ def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
         copied = ["snapshot", "restore", str(database), "--data-dir", str(tmp_path / "copy")]
         assert main(copied) == 1, "a file without a hash is refused"
         assert main([*copied, "--skip-hash-check"]) == 0
+
+
+@restores
+def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_file):  # noqa: F811
+    seen = 0
+    for name in ("first", "second"):
+        with cluster(tmp_path / name) as ours:
+            assert main(["snapshot", "restore", str(backup_file), *restore_flags(ours, ours.nodes[0])]) == 0
+            ours.start()
+            with Client(ours.endpoints, timeout=30) as client:
+                begin = client.range("a").revision
+                assert begin > seen
+                with client.watch("a") as watch:
+                    written = client.put("a", name).revision
+                    assert next(watch).revision == written == begin + 1
+                with pytest.raises(EventsLost), client.watch("a", start_revision=seen + 1) as watch:
+                    next(watch)
+                seen = written
 
 
 def test_etcd_compacts_a_backup_whose_last_leaf_does_not_fit_into_its_branch(tmp_path):

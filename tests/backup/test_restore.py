@@ -24,6 +24,7 @@ from ostraka.database.commands import (
     LeaseTimeToLive,
     Permission,
     Put,
+    RaiseRevision,
     ReadStatus,
     RoleAdd,
     RoleGrantPermission,
@@ -78,7 +79,7 @@ def saved(database: LocalDatabase, path: Path) -> bbolt.BboltFile:
     return open_backup(path)
 
 
-def restored(file: bbolt.BboltFile, bump: int = 0, mark_compacted: bool = False) -> LocalDatabase:
+def restored(file: bbolt.BboltFile, bump: int | None = 0, mark_compacted: bool = False) -> LocalDatabase:
     table = DictTable()
     fill(table, lambda: None, file, bump, mark_compacted)
     return LocalDatabase(table)
@@ -142,6 +143,17 @@ def test_by_default_only_the_last_state_remains_under_a_higher_revision(seed, tm
     assert len(list(copy.table.scan(b"h", b"i"))) == len(before.kvs), "the history is removed"
     assert copy.do(Put(b"last", b"")).revision == last + 1001
     assert copy.read(**EVERYTHING, revision=last + 1000).kvs == before.kvs
+
+
+@pytest.mark.parametrize("mark_compacted", [False, True])
+@pytest.mark.parametrize(("clock", "begin"), [(5, 1_000_000_002), (10**15, 10**15)])
+def test_the_first_member_that_starts_raises_the_revision(backup_file, mark_compacted, clock, begin):
+    copy = restored(open_backup(backup_file), None, mark_compacted)
+    copy.do(RaiseRevision(clock))
+    copy.do(RaiseRevision(10**16))
+    assert copy.do(Put(b"b", b"")).revision == begin + 1
+    assert isinstance(copy.read(**EVERYTHING, revision=begin - 1), Failure) == mark_compacted
+    assert copy.read(**EVERYTHING, revision=begin).count == 1
 
 
 # ---- The command -----------------------------------------------------------------------------------------------------

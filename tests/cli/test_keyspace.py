@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -62,6 +63,38 @@ def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_lef
     code, shown = run("keyspace", "restore", "large", "backup")
     assert "request is too large" in shown and "2 keys of the backup were written before" in shown
     assert (code, run("ls", "--keyspace", "large")) == (3, (0, "a\nb\n"))
+
+
+def test_each_restore_of_a_keyspace_continues_above_the_revisions_before_it(run: Run, tmp_path: Path) -> None:
+    """Each has another name here. In a new cluster, a keyspace with the same name knows as little of the others."""
+
+    def revision(name: str) -> int:
+        return int(json.loads(run("get", "--keyspace", name, "z", "-o", "json")[1])["kvs"][0]["mod_revision"])
+
+    names, file = ("saved", "first", "second"), str(tmp_path / "file")
+    for name in names:
+        assert run("keyspace", "create", name, "--sharded", "--split", "m")[0] == 0
+    assert run("put", "--keyspace", "saved", "z", "1")[0] == 0
+    assert run("snapshot", "save", file, "--keyspace", "saved")[0] == 0
+    for old, new in pairwise(names):
+        assert run("put", "--keyspace", old, "z", "lost")[0] == 0
+        seen = revision(old)
+        assert run("keyspace", "restore", new, file) == (0, f"1 keys are restored to the keyspace {new}\n")
+        assert revision(new) > seen
+        assert "events are lost" in run("watch", "--keyspace", new, "--rev", str(seen + 1), "--count", "1", "z")[1]
+
+
+def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    def pairs(file: object) -> Iterator[etcd.KeyValue]:
+        assert run("put", "--keyspace", "twice", "other", "")[0] == 0
+        yield etcd.KeyValue(key=b"a")
+
+    monkeypatch.setattr("ostraka.cli.keyspace.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.cli.keyspace.newest_pairs", pairs)
+    assert run("keyspace", "create", "twice", "--sharded")[0] == 0
+    code, shown = run("keyspace", "restore", "twice", "backup")
+    assert code == 1 and "has keys already" in shown
+    assert run("ls", "--keyspace", "twice") == (0, "other\n")
 
 
 def test_permissions_for_a_keyspace_are_granted_and_shown(run: Run) -> None:

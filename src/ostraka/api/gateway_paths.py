@@ -31,7 +31,7 @@ OTHER_PATHS: Final = {
     "/v3/lock/unlock": "/v3lockpb.Lock/Unlock",
     **{
         f"/v3/keyspaces/{name.lower()}": f"/ostraka.v1.Keyspaces/{name}"
-        for name in ("Create", "Delete", "List", "Describe", "Split", "Merge", "Move")
+        for name in ("Create", "Delete", "List", "Describe", "Split", "Merge", "Move", "Raise")
     },
     **{
         f"/v3/buckets/{name.lower()}": f"/ostraka.v1.Buckets/{name}"

@@ -3,7 +3,9 @@
 Clients may have seen revisions that are newer than the backup, and these are lost. So by default, the new revision is
 higher than all of them, and the history before it is compacted. Then watches fail, and caches read the keys again.
 
-All members of the new cluster must get the same state. So the state depends only on the file and the options.
+All members of the new cluster must get the same state. So the state depends only on the file and the options. But a
+second restore of the same file must continue above the first. So the new cluster raises the revision once more, with
+the command `RaiseRevision`, before it serves clients.
 """
 
 from __future__ import annotations
@@ -22,13 +24,13 @@ from ostraka.database import compaction, lease, mvcc
 from ostraka.database.auth import AuthState
 from ostraka.database.commands import COMMAND_VERSION, KeyValue
 from ostraka.database.digest import TrackedTable
-from ostraka.database.state import STATE_KEY, DatabaseState
+from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Table
 
 DEFAULT_BUMP: Final = 1_000_000_000
-"""The number by which the revision is raised: more than the changes of a week at 1,500 changes per second."""
+"""The least number by which the revision is raised: more than the changes of a week at 1,500 changes per second."""
 
 COMMIT_CHANGES: Final = 1000
 """Maximum number of changes in one commit to the table."""
@@ -49,11 +51,11 @@ class Restored(msgspec.Struct):
     users: int = 0
 
 
-def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int, mark_compacted: bool) -> Restored:
+def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | None, mark_compacted: bool) -> Restored:
     """Write the content of a backup to an empty table. `commit` is called after each part.
 
-    `bump`: the number by which the revision is raised. `mark_compacted`: remove all history, so that only the last
-    revision can be read. Raises Corruption.
+    `bump`: the number by which the revision is raised; None: `DEFAULT_BUMP`, and then to the time of the first start.
+    `mark_compacted`: remove all history, so that only the last revision can be read. Raises Corruption.
     """
     restored, state = Restored(), DatabaseState(cluster_version=COMMAND_VERSION)
     access: dict[bytes, list[Row]] = {b"auth": [], b"authRoles": [], b"authUsers": []}
@@ -94,10 +96,13 @@ class PartialCommits:
 
 
 def raise_revision(
-    table: Table, commit: Callable[[], None], state: DatabaseState, bump: int, mark_compacted: bool
+    table: Table, commit: Callable[[], None], state: DatabaseState, bump: int | None, mark_compacted: bool
 ) -> None:
     """Write the general state of a new cluster, with a revision that is higher by `bump`. See `fill`."""
-    state.revision += bump
+    state.revision += DEFAULT_BUMP if bump is None else bump
+    if bump is None:
+        state.cluster_version = COMMAND_VERSION
+        table.put(RESTORED_KEY, WITHOUT_HISTORY if mark_compacted else b"")
     if mark_compacted:
         state.sweep_from = state.sweep_from or compaction.sweep_start(state.compact_revision)
         state.compact_revision = state.revision

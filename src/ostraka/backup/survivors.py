@@ -249,7 +249,7 @@ class Recovered:
             found.update(_encode(entry))
         return found.digest()
 
-    def fill(self, table: Table, commit: Callable[[], None], bump: int, mark_compacted: bool) -> None:
+    def fill(self, table: Table, commit: Callable[[], None], bump: int | None, mark_compacted: bool) -> None:
         """Write the state to an empty table, without the old members, sharded keyspaces and buckets.
 
         See `restore.fill`.

@@ -12,6 +12,7 @@ from typing import Any
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.backup.revisions import revision_by_clock
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
     DONE,
@@ -25,7 +26,7 @@ from ostraka.cli.request import (
     run_subcommand,
     send_request,
 )
-from ostraka.client import Client
+from ostraka.client import Client, Transaction
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 
 KINDS = """\
@@ -166,11 +167,9 @@ def restore(arguments: Sequence[str]) -> int:
     try:
         pairs = newest_pairs(open_backup(options.file))
         with open_client(options) as client:
-            if client.range(prefix="", limit=1).kvs:
-                raise Refused(
-                    f"the keyspace {options.keyspace} has keys already: create a new one; nothing was written"
-                )
-            count = _put_all(client, pairs)
+            _require_empty(client, options.keyspace)
+            _raise_revision(client, options.keyspace)
+            count = _put_all(client, options.keyspace, pairs)
     except OSError as error:
         print(f"ostraka keyspace restore: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
@@ -180,12 +179,30 @@ def restore(arguments: Sequence[str]) -> int:
     return DONE
 
 
-def _put_all(client: Client, pairs: Iterator[Any]) -> int:
+def _require_empty(reader: Client | Transaction, name: str) -> None:
+    if reader.range(prefix="", limit=1).kvs:
+        raise Refused(f"the keyspace {name} has keys already: create a new one; nothing was written")
+
+
+def _raise_revision(client: Client, name: str) -> None:
+    """Let the keyspace continue above the revisions of the saved one. Warn if the user or the cluster can't do that."""
+    try:
+        client.call("/ostraka.v1.Keyspaces/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=revision_by_clock()))
+    except Refused as error:
+        print(
+            f"warning: the keys may get lower revisions than clients have seen, so restart these clients: {error}",
+            file=sys.stderr,
+        )
+
+
+def _put_all(client: Client, name: str, pairs: Iterator[Any]) -> int:
     """Put all pairs in several transactions. Returns their number. Raises OutcomeUnknown if only a part was written."""
     count = 0
     try:
         for some in _batches(pairs):
             with client.transaction() as t:
+                if not count:  # Of two restores at the same time, only one may begin.
+                    _require_empty(t, name)
                 for pair in some:
                     t.put(pair.key, pair.value)
             count += len(some)

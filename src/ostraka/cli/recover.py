@@ -10,15 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.backup.bucket_file import SUFFIX
-from ostraka.backup.restore import DEFAULT_BUMP
 from ostraka.backup.surviving_bucket import SurvivingBuckets
 from ostraka.backup.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.survivors import Recovered, Survivor, read_survivor
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve import configure
-from ostraka.cli.snapshot import BOOLEANS
 from ostraka.database.keyspaces import first_revision
+from ostraka.cli.snapshot import BOOLEANS, new_revision
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
@@ -59,16 +58,17 @@ def recover(arguments: Sequence[str]) -> int:
             return DONE
         config = _config(options, survivors[0], recovered)
         may_lack = not recovered.has_all_commits
-        bump = (DEFAULT_BUMP if may_lack else 0) if options.bump_revision is None else options.bump_revision
-        continue_cluster(
-            config, recovered, bump, may_lack if options.mark_compacted is None else options.mark_compacted
-        )
+        mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
+        bump = options.bump_revision
+        if bump is None and not (may_lack or mark_compacted):
+            bump = 0
+        continue_cluster(config, recovered, bump, mark_compacted)
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
         print(f"ostraka recover: {error}; no cluster was created", file=sys.stderr)
         return NOT_DONE
-    print(f"\n{config.data_dir}: created; revision {recovered.revision} is now {recovered.revision + bump}")
+    print(f"\n{config.data_dir}: created; {new_revision(recovered.revision, bump)}")
     others = [name for name in config.initial_cluster if name != config.name]
     if others:
         print(
@@ -146,7 +146,8 @@ def _parser() -> argparse.ArgumentParser:
         "--bump-revision",
         type=integer(0, 1 << 62),
         metavar="N",
-        help=f"raise the revision by N; default: {DEFAULT_BUMP} if acknowledged writes may be missing, otherwise 0",
+        help="raise the revision by exactly N; default: above all that clients have seen if acknowledged writes may be "
+        "missing, or with --mark-compacted; otherwise 0",
     )
     parser.add_argument(
         "--mark-compacted",

@@ -113,9 +113,8 @@ def restore(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--bump-revision",
         type=integer(0, 1 << 62),
-        default=DEFAULT_BUMP,
         metavar="N",
-        help="raise the revision by N, above all revisions that clients have seen; default: 1000000000",
+        help="raise the revision by exactly N; default: above all revisions that clients have seen",
     )
     parser.add_argument(
         "--mark-compacted",
@@ -134,9 +133,16 @@ def restore(arguments: Sequence[str]) -> int:
     restored = restore_backup(config, file, options.bump_revision, options.mark_compacted)
     print(
         f"{config.data_dir}: {restored.keys} keys, {restored.leases} leases and {restored.users} users restored; "
-        f"revision {restored.old_revision} is now {restored.revision}"
+        + new_revision(restored.old_revision, options.bump_revision)
     )
     return DONE
+
+
+def new_revision(old: int, bump: int | None) -> str:
+    """The text that reports the revision of a new cluster. `bump`: see `backup.restore.fill`."""
+    if bump is None:
+        return f"revision {old} is now {old + DEFAULT_BUMP}, and rises further when the cluster starts"
+    return f"revision {old} is now {old + bump}"
 
 
 def _add_hash_option(parser: argparse.ArgumentParser) -> None:

@@ -27,6 +27,9 @@ COMMAND_VERSION: Final = 12
 can't execute a new kind, so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
 """
 
+MAX_RAISED_REVISION: Final = 1 << 62
+"""The highest revision to which a restore may raise a keyspace. Revisions must stay below 2^63."""
+
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 """An id or a counter, up to 64 bits."""
 
@@ -539,6 +542,15 @@ class SetSessionKey(Command, frozen=True, tag=61):
     key: bytes
 
 
+class RaiseRevision(Command, frozen=True, tag=70):
+    """Continue a restored cluster at this revision, if that is higher. It exists since version 12.
+
+    Only the first of these commands after a restore has an effect: see `state.RESTORED_KEY`.
+    """
+
+    revision: Annotated[int, msgspec.Meta(ge=0, le=MAX_RAISED_REVISION)]
+
+
 class Calls(Command, frozen=True, tag=60):
     """Call methods of replicated objects: see `model.machine.Application`. Only members propose this command."""
 
@@ -574,6 +586,10 @@ class CheckSize(msgspec.Struct, frozen=True, gc=False):
 
 class ReadStatus(msgspec.Struct, frozen=True, gc=False):
     """Read the database's revisions, version and alarms. Answer: `DatabaseStatus`."""
+
+
+class AwaitsRevision(msgspec.Struct, frozen=True, gc=False):
+    """Ask if the cluster was restored, and still needs its `RaiseRevision`. Answer: a bool."""
 
 
 class ListKeyspaces(msgspec.Struct, frozen=True, gc=False):
@@ -815,7 +831,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
     total: int
 
 
-_KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep
+_KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
 _CheckCommand = SetAlarm | CompareStates | ReportHash

@@ -3,7 +3,7 @@
 All state is in the table. An instance caches sessions, leases, users, the row `z` and the digest's sums of its table,
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
-`buckets`, `zk` to `keyspaces`, and `z` to `state`. Rows that begin with a zero byte belong to the node.
+`buckets`, `zk` to `keyspaces`, and `z zf` to `state`. Rows that begin with a zero byte belong to the node.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from ostraka.database.commands import (
     AuthDisable,
     AuthDone,
     AuthEnable,
+    AwaitsRevision,
     Calls,
     CallsDone,
     ChangeRing,
@@ -73,6 +74,7 @@ from ostraka.database.commands import (
     Publish,
     Put,
     PutDone,
+    RaiseRevision,
     Range,
     ReadApplication,
     ReadCurrent,
@@ -100,7 +102,7 @@ from ostraka.database.commands import (
 from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
-from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
+from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState, decode_state
 from ostraka.database.users import NOBODY, Caller, ReadAuth
 from ostraka.errors import NewerFormat
 from ostraka.model.ids import SECOND, ClusterTime, NodeId
@@ -141,7 +143,7 @@ _SINCE_VERSION_2: Final[tuple[type[Command], ...]] = (
 _SINCE_VERSION_3: Final[tuple[type[Command], ...]] = (CreateKeyspace,)
 _SINCE_VERSION_4: Final[tuple[type[Command], ...]] = (CreateBucket, DeleteBucket, ChangeRing, DeleteKeyspace)
 _SINCE_VERSION_5: Final[tuple[type[Command], ...]] = (SetSessionKey,)
-_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (DeleteClosedKeyspace,)
+_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (DeleteClosedKeyspace, RaiseRevision)
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
 """Loads an `Application` from this table. The second argument is `certified`."""
@@ -189,6 +191,7 @@ class Database:
             ClusterVersion: self._cluster_version,
             MemberVersion: self._member_version,
             Sweep: self._sweep_on_demand,
+            RaiseRevision: self._raise_revision,
             LeaseRenew: self._renew,
             LeaseExpire: self._expire,
             Alarm: self._alarm,
@@ -294,6 +297,8 @@ class Database:
                 )
             case ReadAuth():
                 return self._auth
+            case AwaitsRevision():
+                return table.get(RESTORED_KEY) is not None
             case ListKeyspaces():
                 return keyspaces.known(table)
             case ReadFirstRevision():
@@ -450,6 +455,17 @@ class Database:
                 for row in mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1):
                     self._changes[at] = change = Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
             room -= 0 if change.old is None else len(change.old.value)
+
+    def _raise_revision(self, command: RaiseRevision) -> Reply:
+        """Skip revisions after a restore. If the restore has removed the history, they count as compacted, too."""
+        state, row = self._state, self._table.get(RESTORED_KEY)
+        if row is not None:
+            self._tracked.delete(RESTORED_KEY)
+            state.revision = max(state.revision, command.revision)
+            if row == WITHOUT_HISTORY:
+                self._compact(Compact(state.revision))
+            self._notices.append(command)
+        return Done()
 
     def _sweep_on_demand(self, command: Sweep) -> Reply:
         if self._state.sweep_from is not None:

@@ -11,6 +11,12 @@ from ostraka.model.ids import NodeId
 
 STATE_KEY: Final = b"z"
 
+RESTORED_KEY: Final = b"zf"
+"""A row that exists from a restore until the new cluster has applied `RaiseRevision`."""
+
+WITHOUT_HISTORY: Final = b"compacted"
+"""The content of that row if the restore has removed the history. Otherwise it is empty."""
+
 
 class DatabaseState(msgspec.Struct, array_like=True):
     """The state that is not about a single key, lease, session or member. It is stored in the row `z`."""

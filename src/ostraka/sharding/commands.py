@@ -160,6 +160,12 @@ class EndMove(Command, frozen=True, tag=8):
     loaded: Index = 0  # A `Load` of this move. Replicas of the target answer reads once they have executed it.
 
 
+class RaiseClock(Command, frozen=True, tag=90):
+    """Set the clock to this timestamp, if that is later. Reply: `Outcome` with the clock. Since version 12."""
+
+    timestamp: Timestamp
+
+
 class RequirePermissions(Command, frozen=True, tag=9):
     """Refuse all transactions whose permissions were checked at an older version of users and roles.
 
@@ -556,7 +562,7 @@ encode: Final = msgspec.msgpack.Encoder().encode
 _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = Split | Merge | BeginMove | EndMove
 _DecisionCommand = Decide | PrepareAndDecide | Abort | AbortRequest
-_LedgerCommand = _DecisionCommand | Sweep | Floored | _RangeCommand | _PermissionCommand
+_LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
 _DataCommand = Prepare | Execute | Reserve | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _LedgerReply = Outcome | Forgotten | ExecutedBefore | Swept | RangeChanged
 _DataReply = Prepared | Executed | Reserved | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded

@@ -44,6 +44,7 @@ from ostraka.sharding.commands import (
     Outcome,
     OwnedRange,
     PrepareAndDecide,
+    RaiseClock,
     RangeChanged,
     ReadClock,
     ReadOutcomes,
@@ -112,6 +113,7 @@ class Ledger(GroupMachine):
             AbortRequest: self._abort_request,
             Sweep: self._sweep,
             Floored: self._floored,
+            RaiseClock: self._raise_clock,
             Split: self._split,
             Merge: self._merge,
             BeginMove: self._begin_move,
@@ -220,6 +222,10 @@ class Ledger(GroupMachine):
             self._table.put(b"q" + request, encode((state.clock, command.first_start)))
             self._requests.add(encode_timestamp(command.first_start) + request, b"")
         return Outcome(state.clock)
+
+    def _raise_clock(self, command: RaiseClock) -> Reply:
+        self._state.clock = max(self._state.clock, command.timestamp)
+        return Outcome(self._state.clock)
 
     def _need(self, group: GroupId, index: Index) -> None:
         """Replicas of this group must have applied the entry with this index before they answer later reads."""

@@ -13,10 +13,12 @@ from typing import Final
 
 import msgspec
 
+from ostraka.backup.revisions import revision_by_clock
 from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
 from ostraka.database import error_messages
 from ostraka.database.commands import (
     COMMAND_VERSION,
+    AwaitsRevision,
     ClusterVersion,
     DatabaseStatus,
     Done,
@@ -27,6 +29,7 @@ from ostraka.database.commands import (
     MemberInfo,
     MemberVersion,
     Publish,
+    RaiseRevision,
     ReadStatus,
     Registration,
     Reply,
@@ -249,6 +252,8 @@ class MemberLifecycle:
         if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
             peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)
             self._propose(encode(InitialMembers(peers)), lambda reply: self._look())
+        elif not self._is_registered and self.group.query(AwaitsRevision()):  # Clients are served only afterwards.
+            self._propose(encode(RaiseRevision(revision_by_clock())), lambda reply: self._look())
         elif not self._is_registered:
             self._propose(self._announcement, self._registration_answered)
         elif self.group.certified:

@@ -17,7 +17,7 @@ from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 
 
-def restore_backup(config: ServerConfig, file: BboltFile, bump: int, mark_compacted: bool) -> Restored:
+def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark_compacted: bool) -> Restored:
     """Restore the backup for the member that `config` describes. `bump`, `mark_compacted`: see `backup.restore.fill`.
 
     The id of the new cluster is a hash of the backup and the options. So a member with another initial state, or
@@ -36,7 +36,7 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int, mark_compac
     return restored
 
 
-def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int, mark_compacted: bool) -> None:
+def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | None, mark_compacted: bool) -> None:
     """Write the recovered state for the member that `config` describes.
 
     The new cluster has a new id. So it refuses members of the old cluster that are started again. Raises

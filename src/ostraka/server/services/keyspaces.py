@@ -10,6 +10,7 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import (
+    MAX_RAISED_REVISION,
     CreateKeyspace,
     DatabaseStatus,
     DeleteKeyspace,
@@ -36,8 +37,19 @@ from ostraka.server.services.calls import (
 )
 from ostraka.server.services.keyspace_calls import OPENING, OPENING_CHECK_INTERVAL, ShardedCall, find_keyspace
 from ostraka.server.services.member import Member
-from ostraka.sharding.commands import BeginMove, ListPrepared, Merge, RangeChanged, Snapshot, Split
+from ostraka.sharding.commands import (
+    BeginMove,
+    ListPrepared,
+    Merge,
+    Outcome,
+    RaiseClock,
+    RangeChanged,
+    Snapshot,
+    Split,
+    Timestamp,
+)
 from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Work
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
@@ -55,6 +67,7 @@ PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
 KEYSPACES_VERSION: Final = 3  # The first command version with `CreateKeyspace`.
 CLOSING_VERSION: Final = 12  # The first command version in which a keyspace is closed before its deletion.
+RAISE_VERSION: Final = 12  # The first command version with `RaiseClock`.
 DEFAULT_DATA_GROUPS: Final = 2  # Number of data groups of a new keyspace, if the request has none.
 MAX_LISTED: Final = 100  # Maximum number of transactions in the description of a group.
 NOT_SHARDED: Final[Refusal] = (
@@ -82,6 +95,7 @@ class Keyspaces:
             ("Split", etcd.KeyspaceSplitRequest, _split, _changed),
             ("Merge", etcd.KeyspaceMergeRequest, _merge, _changed),
             ("Move", etcd.KeyspaceMoveRequest, _move, _changed),
+            ("Raise", etcd.KeyspaceRaiseRequest, self._raise, lambda keyspace, packer, done: packer.header(done)),
         ):
             router.unary(f"{_SERVICE}/{name}", self._handler(name, kind, work_of, pack))
 
@@ -127,6 +141,18 @@ class Keyspaces:
         keyspaces = [_message(each) for each in sorted(known, key=lambda each: each.name)]
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
+
+    def _raise(self, gateway: Gateway, ask: Any) -> Work[Timestamp]:
+        """Raise the revision of a keyspace, and compact its history. Returns the new revision."""
+        overview: DatabaseStatus | None = self.member.query(ReadStatus())
+        if overview is None or overview.cluster_version < RAISE_VERSION:
+            raise Refused("a revision can be raised only when all members are upgraded; nothing was done")
+        if not 0 <= ask.revision <= MAX_RAISED_REVISION:
+            raise Refused(f"the revision must be between 0 and {MAX_RAISED_REVISION}; nothing was done")
+        raised = yield from propose(gateway.ledger, RaiseClock(ask.revision))
+        assert isinstance(raised, Outcome), "the ledger never refuses this command"
+        yield from gateway.compact(raised.timestamp)  # It fails only if this revision is compacted already.
+        return raised.timestamp
 
     def _handler(self, name: str, kind: Any, work_of: MakeWork, pack: PackResult) -> UnaryHandler:
         """A handler for a method about one keyspace, which `kind.name` names."""

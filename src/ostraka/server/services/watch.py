@@ -21,7 +21,16 @@ from ostraka.api.packing import (
     split_watch_response,
     varint,
 )
-from ostraka.database.commands import DatabaseStatus, HistoryPage, KeyValue, Range, RangeDone, ReadHistory, ReadStatus
+from ostraka.database.commands import (
+    DatabaseStatus,
+    HistoryPage,
+    KeyValue,
+    RaiseRevision,
+    Range,
+    RangeDone,
+    ReadHistory,
+    ReadStatus,
+)
 from ostraka.database.mvcc import OPEN_END
 from ostraka.database.users import Caller
 from ostraka.database.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
@@ -115,6 +124,8 @@ class Watch:
         if outcome.changes:
             self.watchers.add_changes(outcome.changes)
             self.schedule()
+        if outcome.notices and any(isinstance(each, RaiseRevision) for each in outcome.notices):
+            self._installed()  # The revision has risen without a change.
 
     def _installed(self) -> None:
         self.watchers.replace_state(self._revision())

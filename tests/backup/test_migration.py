@@ -24,7 +24,7 @@ from ostraka.cli.cluster import SERVE, Cluster, Node
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import Put
 from ostraka.errors import Compacted, EventsLost, PermissionDenied, Refused
-from tests.backup.test_restore import backup_file, saved  # noqa: F401
+from tests.backup.test_restore import saved
 from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -203,7 +203,7 @@ def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
 
 
 @restores
-def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_file):  # noqa: F811
+def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_file):
     seen = 0
     for name in ("first", "second"):
         with cluster(tmp_path / name) as ours:

@@ -159,15 +159,6 @@ def test_the_first_member_that_starts_raises_the_revision(backup_file, mark_comp
 # ---- The command -----------------------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def backup_file(tmp_path):
-    """A backup with one key."""
-    database = LocalDatabase(DictTable())
-    database.do(Put(b"a", b"value"))
-    saved(database, tmp_path / "file")
-    return tmp_path / "file"
-
-
 def test_damaged_files_are_refused_by_name_and_nothing_is_written(backup_file, tmp_path, capsys):
     data = backup_file.read_bytes()
     place = data.index(b"value")

@@ -10,7 +10,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.contents import open_backup, summary
+from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
+from ostraka.backup.etcd_directory import require_whole_database
 from ostraka.backup.restore import DEFAULT_BUMP
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
@@ -28,7 +29,7 @@ from ostraka.cli.serve import configure
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.restore import restore_backup
+from ostraka.server.process.restore import NOT_FOR_PBFT, restore_backup
 
 USAGE: Final = """\
 Usage: ostraka snapshot <command> FILE [options]
@@ -40,10 +41,6 @@ Usage: ostraka snapshot <command> FILE [options]
 etcdutl 3.5 and later can restore these backups, and this command can restore backups of etcd.
 `ostraka snapshot <command> --help` shows the options of a command.
 """
-NOT_FOR_PBFT: Final = (
-    "--consensus pbft: its members accept a state only if more of them have signed it than may be faulty, and a backup "
-    "has no such signatures; restore the backup with --consensus raft, and copy the keys to the PBFT cluster"
-)
 BOOLEANS: Final = {
     "--mark-compacted=true": "--mark-compacted",
     "--mark-compacted=false": "--no-mark-compacted",
@@ -130,6 +127,11 @@ def restore(arguments: Sequence[str]) -> int:
     given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", "phase2-quorum")}
     config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
     file = open_backup(options.file, options.skip_hash_check)
+    if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, and no backup.
+        if options.file.resolve().parent.name == "snap":
+            require_whole_database(file)
+        else:
+            print(f"warning: if {options.file} is from a killed etcd, it lacks acknowledged writes", file=sys.stderr)
     restored = restore_backup(config, file, options.bump_revision, options.mark_compacted)
     print(
         f"{config.data_dir}: {restored.keys} keys, {restored.leases} leases and {restored.users} users restored; "
@@ -149,7 +151,7 @@ def _add_hash_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--skip-hash-check",
         action="store_true",
-        help="accept a file without a hash, such as member/snap/db in the data directory of an etcd",
+        help="accept a file without a hash, such as member/snap/db in the data directory of a stopped etcd",
     )
 
 

@@ -210,10 +210,8 @@ class Database:
             **dict.fromkeys((DeleteKeyspace, DeleteClosedKeyspace), self._delete_keyspace),
             Calls: self._call_application,
         }
-        if certified:
-            for kind, is_permitted in members.MEMBER_PERMISSIONS.items():
-                execute = self._member_commands[kind]
-                self._member_commands[kind] = partial(self._execute_if_permitted, is_permitted, execute)
+        for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if certified else ():
+            self._member_commands[kind] = partial(self._execute_if_permitted, is_permitted, self._member_commands[kind])
         self.load(table)
 
     def load(self, table: Table) -> None:

@@ -19,6 +19,7 @@ from ostraka.consensus.quorum import faulty
 from ostraka.errors import ConfigurationError, Removed, Unavailable, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
 from ostraka.model.signing import domain
+from ostraka.server.process.adoption import has_etcd_data
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
@@ -47,7 +48,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
 
 def must_join(config: ServerConfig) -> bool:
     """True if this process is a new member of a running cluster."""
-    return config.existing and not (config.data_dir / "identity").exists()
+    return config.existing and not (config.data_dir / "identity").exists() and not has_etcd_data(config.data_dir)
 
 
 async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:

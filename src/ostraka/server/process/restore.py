@@ -6,8 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from hashlib import blake2b
 from random import SystemRandom
+from typing import Final
+
+import msgspec
 
 from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.etcd_directory import RestoredMember
 from ostraka.backup.new_directory import FIRST_INDEX, write_directory
 from ostraka.backup.restore import Restored, fill
 from ostraka.backup.survivors import Recovered
@@ -15,6 +19,13 @@ from ostraka.model.machine import Table
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
+
+NOT_FOR_PBFT: Final = (
+    "--consensus pbft: its members accept a state only if more of them have signed it than may be faulty, and a backup "
+    "has no such signatures; restore the backup with --consensus raft, and copy the keys to the PBFT cluster"
+)
+
+_STATE_BUCKETS: Final = b"auth", b"authRoles", b"authUsers", b"key", b"lease"
 
 
 def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark_compacted: bool) -> Restored:
@@ -51,8 +62,28 @@ def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | Non
     )
 
 
-def _new_member(config: ServerConfig, cluster: bytes) -> tuple[Identity, Birth]:
-    identity = Identity(int.from_bytes(cluster, "big"), config.member_id, SystemRandom().getrandbits(63) + 1)
+def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMember) -> None:
+    """Write the state that etcdutl has restored, beside its files. Raises ConfigurationError, StorageError, OSError.
+
+    As in etcd, revisions and members are those of the restore, and the flags don't change them. The id of the cluster
+    depends on the rows, since etcdutl arranges them differently in the file of each member.
+    """
+    origin = blake2b(f"{found.cluster}".encode(), digest_size=8)
+    for name, rows in file.buckets():
+        for row in rows if name in _STATE_BUCKETS else ():
+            origin.update(msgspec.msgpack.encode(row))
+
+    def write(table: Table, commit: Callable[[], None]) -> None:
+        fill(table, commit, file, 0, False)
+
+    member = _new_member(config, origin.digest(), found)
+    write_directory(config.data_dir, *member, write, wal_dir=config.wal_dir, allow_other_files=True)
+
+
+def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | None = None) -> tuple[Identity, Birth]:
+    """`found`: the members, in place of those of the flags."""
     ids = config.member_ids()
-    peers = {ids[name]: urls for name, urls in config.initial_cluster.items()}
+    peers = found.peer_urls if found else {ids[name]: urls for name, urls in config.initial_cluster.items()}
+    own_id = found.member if found else config.member_id
+    identity = Identity(int.from_bytes(cluster, "big"), own_id, SystemRandom().getrandbits(63) + 1)
     return identity, Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol)

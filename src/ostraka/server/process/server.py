@@ -55,6 +55,7 @@ from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.process import bootstrap, disk_space
+from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.allocator import release_unused_memory, reuse_large_blocks
 from ostraka.server.process.auto_compaction import AutoCompaction
 from ostraka.server.process.backup_process import start_export
@@ -226,6 +227,7 @@ class Server:
     def _open_disks(self) -> Disk:
         """Open the data directory, and the separate directory of the log if there is one."""
         data_dir, wal_dir = self.config.data_dir.absolute(), self.config.directories[-1].absolute()
+        adopt_etcd_data(self.config)
         self.disk = self._open_disk("--data-dir", self.config.data_dir)
         wal_dir = choose_log_directory(data_dir, wal_dir)
         remember_log_directory(self.disk, data_dir, wal_dir)
@@ -233,7 +235,6 @@ class Server:
 
     def _open_disk(self, flag: str, directory: Path) -> ThreadDisk:
         try:
-            refuse_etcd_data(directory)
             require_finished(directory)
             post, observe = self.loop.call_soon_threadsafe, self._metrics.observe_sync
             disk = ThreadDisk(directory, post, observe, self.clock.call_last)
@@ -530,16 +531,6 @@ class Server:
 def hello_of(config: ServerConfig, cluster: int = 0, member: NodeId = 0, disk: int = 0) -> wire.Hello:
     """The first message to other members. Without ids it is that of a new member."""
     return wire.Hello(wire.MAGIC, wire.OLDEST_VERSION, wire.VERSION, cluster, member, disk, config.protocol, channel=0)
-
-
-def refuse_etcd_data(data_dir: Path) -> None:
-    """Raise WrongIdentity if the directory holds the data of a real etcd."""
-    database = data_dir / "member" / "snap" / "db"
-    if database.parent.is_dir():
-        raise WrongIdentity(
-            f"{data_dir} holds the data of an etcd: convert it with `ostraka snapshot restore {database} "
-            "--skip-hash-check`, or give another --data-dir"
-        )
 
 
 def directory_size(path: Path) -> int:

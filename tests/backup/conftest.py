@@ -1,0 +1,19 @@
+"""Fixtures for the tests of backups."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.database.commands import Put
+from tests.backup.test_restore import saved
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase
+
+
+@pytest.fixture
+def backup_file(tmp_path):
+    """A backup with one key."""
+    database = LocalDatabase(DictTable())
+    database.do(Put(b"a", b"value"))
+    saved(database, tmp_path / "file")
+    return tmp_path / "file"

@@ -16,8 +16,8 @@ from ostraka.backup.survivors import Recovered, Survivor, read_survivor
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve import configure
-from ostraka.database.keyspaces import first_revision
 from ostraka.cli.snapshot import BOOLEANS, new_revision
+from ostraka.database.keyspaces import first_revision
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster

@@ -261,3 +261,22 @@ def test_the_age_counts_from_the_request_of_the_read_index():
     assert began <= at <= requested_at < follower.cluster.loop.time
     drift = follower.group.engine.settings.clock_drift
     assert follower.reads.age() == outlasting(follower.cluster.loop.time - at, drift)
+
+
+def test_after_a_restart_only_an_eventual_read_is_served_before_the_member_has_caught_up():
+    cluster = Cluster()
+    keyspace = cluster.create()
+    cluster.do(c.Put(b"k", b"v"))
+    disks = [cluster.kill(number) for number in (1, 2, 3)]
+    node = cluster.start(1, disks[0].disk.files, disks[0].store)
+    reads, answers = LeveledReads(cluster.loop, node.default, lambda: 1), []
+    assert reads.is_served(EVENTUAL)
+    reads.wait(session(0), answers.append)
+    cluster.wait(10)
+    assert isinstance(answers.pop(), Outdated)
+    groups = [node.host.groups[each] for each in keyspace.groups]
+    assert all(group.read_waiters.is_behind for group in groups)
+    cluster.start(2, disks[1].disk.files, disks[1].store)
+    reads.wait(session(0), answers.append)
+    cluster.until(lambda: answers and not any(group.read_waiters.is_behind for group in groups))
+    assert answers == [None] and node.default.query(c.Range(b"k")).kvs

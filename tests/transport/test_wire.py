@@ -20,7 +20,8 @@ class Ping(Message, frozen=True, tag=7):
     ("data", "expected"),
     [
         (wire.encode(HELLO), "9ca76f737472616b610101ccc102ccd2a4726166" + "7400a000c2c2"),
-        (wire.encode_message(1, Ping(5)), "930101920705"),
+        (wire.encode_message(1, Ping(5), 9, 1, 3, 4), "97010192070509010304"),
+        (wire.encode(wire.Witnessed(1, 9, 1, 4)), "950801090104"),
         (wire.encode(AskChunk(1, 3, 40, 2, None)), "96020103" + "2802c0"),
         (wire.encode(AskChunk(1, 3, 40, 2, b"k")), "96020103" + "2802c4016b"),
         (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "97030103c0c4019009c3"),
@@ -65,3 +66,7 @@ def test_a_hello_that_does_not_match_is_refused_with_the_reason() -> None:
     assert "--initial-cluster-token" in wire.find_mismatch(replace(HELLO, cluster=5), mine)
     assert "--consensus" in wire.find_mismatch(replace(HELLO, consensus="pbft"), mine)
     assert "same peer URL" in wire.find_mismatch(replace(HELLO, member=1), mine)
+
+
+def test_a_message_of_an_older_version_can_be_decoded() -> None:
+    assert wire.decode_frame(bytes.fromhex("930101920705")) == wire.decode_frame(wire.encode_message(1, Ping(5)))

@@ -45,7 +45,7 @@ class LogRecovery:
 
 
 def begin(replica: Replica) -> None:
-    """Begin log recovery, because the log was found damaged at the restart."""
+    """Begin log recovery, because the log was found damaged at the restart, or too short after it."""
     replica.recovery = LogRecovery(replica.now, announce_at=replica.now + replica.settings.election_timeout)
     # The hard state was read from its second copy. It must be in the log again before any message is sent.
     replica.save_hard_state()

@@ -76,6 +76,13 @@ class ForgetLeader(Event, frozen=True, gc=False):
     """The leader is known to have stopped: vote for other members at once, without waiting for the election timeout."""
 
 
+class LogLost(Event, frozen=True, gc=False):
+    """The log lacks records that were durable before the restart: recover it, as after a damaged log.
+
+    Only engines with `Consensus.can_recover_log` receive this event.
+    """
+
+
 class Saved(Event, frozen=True, gc=False):
     """All saves up to this token are durable. A repeated token shows that the disk has synced only other data."""
 

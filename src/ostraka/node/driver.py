@@ -109,7 +109,12 @@ class Driver(ABC):
         self._host.saves(self)
 
     def _send(self, effect: effects.Send) -> None:
-        frame = wire.encode_message(self.id, effect.message)
+        own, durable = self._host.own_log, self._host.wal.durable
+        for sequence, token in self._unsaved:
+            if token > effect.after:
+                break
+            durable = max(durable, sequence)  # The message waits for this save.
+        frame = wire.encode_message(self.id, effect.message, own.life, own.generation, own.began, durable)
         if effect.after > self._saved:
             place = len(self.unsent)
             while place and self.unsent[place - 1][0] > effect.after:

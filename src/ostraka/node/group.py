@@ -132,6 +132,8 @@ class Group(Driver):
         self.deadline = self.engine.deadline
         status = self.engine.status()
         self.epoch = status.epoch
+        # A group without a log has shown nothing yet.
+        self.read_waiters.is_behind = status.last > 0 or status.recovering_log
         self.log_damage = "the log was damaged" if status.recovering_log else ""
 
     # Requests of the server.
@@ -163,6 +165,21 @@ class Group(Driver):
         if since is None or not self.read_waiters.join(since, ready):
             self.read_waiters.new.append(ready)
             self._host.schedule(self)
+
+    def catch_up(self) -> None:
+        """Treat the applied state as outdated, and request read indexes until it is current: see `ReadWaiters`."""
+        self.read_waiters.is_behind = True
+        self._keep_catching_up()
+
+    def _keep_catching_up(self) -> None:
+        clock = self._host.clock
+
+        def answered(error: OstrakaError | None) -> None:
+            if error is not None:
+                clock.call_at(clock.now() + self.engine.settings.heartbeat, self._keep_catching_up)
+
+        if self.read_waiters.is_behind and not self._host.stopped and self._host.groups.get(self.id) is self:
+            self.read_index(answered)
 
     def change_members(self, members: Members, done: OperationDone, base: Members | None = None) -> None:
         """Change the configuration. The change is refused if another change has replaced `base` before.
@@ -208,6 +225,12 @@ class Group(Driver):
 
     def hard_state(self) -> tuple[Record, ...]:
         return self.engine.hard_state()
+
+    def recover_log(self, damage: str) -> None:
+        """Recover the log of the running replica from the other members, since it has lost records."""
+        self.log_damage = damage
+        self.add_event(events.LogLost())
+        self.catch_up()
 
     def is_recovering_log(self) -> bool:
         return self.engine.status().recovering_log
@@ -546,6 +569,8 @@ class Group(Driver):
             self.on_members_changed()
 
     def _log_recovered(self, effect: effects.LogRecovered) -> None:
+        if self.is_recovering_log() or any(type(event) is events.LogLost for event in self._events):
+            return  # Another loss was reported meanwhile.
         self.log_damage = ""
         self._host.say("this member has recovered its log: it votes and serves again")
 

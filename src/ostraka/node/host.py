@@ -1,7 +1,8 @@
 """The host of all groups of one process, with the log, store, network and clock that they share.
 
 If the log is damaged before its tail, it is set aside, and each group recovers its part from the other members
-(`consensus.raft.log_recovery`, docs/decisions/0006). The same happens if the state that the log continues is lost.
+(`consensus.raft.log_recovery`, docs/decisions/0006). The same happens if the state that the log continues is lost, or
+if other members report that the disk is an older copy (`node.rollback`).
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.node.group import Group
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.probation import Probation
+from ostraka.node.rollback import OLDER_COPY, OwnLog, Witness
 from ostraka.node.signing import NoSigner, Signer
 from ostraka.node.snapshot_transfer import UNUSED_TIMEOUT
 from ostraka.node.state_location import (
@@ -57,6 +59,7 @@ LEAVE_CHECK_INTERVAL: Final[Duration] = 2 * SECOND
 """Time between two checks that groups of keyspaces still need a removed member."""
 
 _AFTER_ALL_ENTRIES: Final[Index] = 1 << 62
+_RECOVERS: Final = "this member recovers its log from the others, and until then it neither votes nor serves"
 
 CheckDisk = Callable[[NodeId, int, Callable[[str], None]], None]
 """Calls back with the reason why this disk may not be used by this member, or with ""."""
@@ -117,6 +120,10 @@ class Host:
         self.wal, self._replay = self._open_log(disk, identity)
         self.identity: Final = self.wal.identity
         self._hard_states.belong(self.identity)
+        self.own_log: Final = OwnLog(abs(clock.now()) + 1, self._hard_states.saved_generation, self.wal.durable)
+        self._witness: Final = Witness()
+        self._was_told = False  # True once a rollback was reported to this process.
+        self._rollback = ""  # The damage after a rollback, until all groups that the lost log had are open again.
         self._scheduled: dict[GroupId, Driver] = {}
         self._connected: dict[NodeId, str] = {}
         self._turn_is_due = self._started = self._stopped = self._is_leaving = False
@@ -166,11 +173,12 @@ class Host:
             group.begin(restore, members)
         group.log_damage = damage or group.log_damage
         self.join(group, consensus.can_recover_log)
-        if group.log_damage:
-            self.say(
-                f"{group.log_damage}: this member recovers its log from the others, and until then it neither votes "
-                "nor serves"
-            )
+        if self._rollback and not group.epoch:  # The older copy of the disk may lack this group's whole log.
+            self._recover_log(group, self._rollback)
+        elif group.log_damage.startswith(OLDER_COPY) and group_id == DEFAULT_GROUP:
+            self._rollback = group.log_damage
+        if damage or group.is_recovering_log():
+            self.say(f"{group.log_damage}: {_RECOVERS}")
         return group
 
     def delete_group(self, group_id: GroupId) -> bool:
@@ -222,6 +230,8 @@ class Host:
     def start(self) -> None:
         """Take part in the cluster, with all groups that have been opened."""
         if any(self._can_recover.values()):
+            if self._hard_states.damage and self.own_log.began:
+                self._hard_states.keep_generation(None)
             for driver in self._drivers.values():
                 self._keep_hard_state(driver, driver.log_damage)
         if self._hard_states.dirty:
@@ -273,9 +283,9 @@ class Host:
     # Turns.
 
     def schedule(self, driver: Driver) -> None:
-        """Step this replica at the end of the present turn."""
+        """Step this replica at the end of the present turn, or after `start`."""
         self._scheduled[driver.id] = driver
-        if not self._turn_is_due:
+        if not self._turn_is_due and self._started:
             self._turn_is_due = True
             self.clock.call_soon(self._turn)
 
@@ -393,6 +403,7 @@ class Host:
             again = all(kept.log_damage for kept in copy.groups.values())
             for group_id, kept in copy.groups.items():
                 copy.keep(group_id, msgspec.structs.replace(kept, log_damage=kept.log_damage or str(damage)))
+            copy.keep_generation(None if copy.generation is None else copy.generation + 1)
             copy.flush()
             return Wal.renew(disk, self._hard_state_records, size, again), {}
 
@@ -401,7 +412,7 @@ class Host:
         # Buckets, and groups without a state, have the members of the default group.
         stored = (members_stored(self.store, each, self._descriptor(each)) for each in (group_id, DEFAULT_GROUP))
         members = next(filter(None, stored), Members(tuple(self._first_addresses)))
-        if not quorum_of(members)({*members.voters, *members.outgoing} - {own_id}):
+        if not _has_quorum_without(members, own_id):
             raise Corruption(
                 f"{damage}; the other members are no quorum, so this member can't recover its log from them: restore "
                 "its data directory from a backup, or save all undamaged records with `ostraka recover`"
@@ -460,6 +471,7 @@ class Host:
         if error is not None:
             self.fail(StorageError(f"the second copy of the hard state could not be written: {error}"))
             return
+        self.own_log.enter(self._hard_states.saved_generation)
         self._report_durable()
 
     def load(
@@ -512,6 +524,8 @@ class Host:
         for driver in self._drivers.values():
             driver.unflushed_bytes, driver.unflushed_time = 0, 0
         self._flushed_at = self.clock.now()
+        # The default group's state names all other groups. They are opened in `done` of an earlier flush, or of this.
+        knows_groups = self._rollback != "" and not self.groups[DEFAULT_GROUP].log_damage
 
         def flushed(error: Exception | None) -> None:
             if self._stopped:
@@ -524,6 +538,8 @@ class Host:
                 if driver.table is table:  # A snapshot may have replaced the table meanwhile.
                     driver.on_flushed(applied)
             self.attempt(done)
+            if knows_groups and not self.groups[DEFAULT_GROUP].log_damage:
+                self._rollback = ""
 
         self.store.flush(flushed)
 
@@ -554,7 +570,7 @@ class Host:
         behind = any(driver.flushed < driver.applied for driver in self._drivers.values())
         work = sum(driver.unflushed_time for driver in self._drivers.values())
         late = now - self._flushed_at >= self.upkeep.flush_interval or work >= self.upkeep.flush_time
-        if behind and not self._flushing and (late or unflushed >= self.upkeep.flush_bytes):
+        if behind and not self._flushing and (late or self._rollback or unflushed >= self.upkeep.flush_bytes):
             self._flushing = True
             self.attempt(partial(self.flush, self._maintained))
 
@@ -600,7 +616,10 @@ class Host:
             if driver is None:
                 self.metrics.messages_discarded += 1
             elif isinstance(said, wire.ConsensusMessage):
-                driver.received(sender, said.message)
+                if self._witness.admits(sender, said) or self._tolerates_rollback(sender):
+                    driver.received(sender, said.message)
+            elif isinstance(said, wire.Witnessed):
+                self._check_rollback(sender, said)
             elif isinstance(said, wire.CheckDisk):
                 self.check_disk(sender, said.disk, partial(self._disk_checked, sender, said.group))
             elif not isinstance(said, wire.DiskChecked) and (group := self.groups.get(said.group)) is not None:
@@ -609,6 +628,43 @@ class Host:
             self.metrics.frames_undecodable += 1
         except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
             self.fail(failure)
+
+    def _tolerates_rollback(self, sender: NodeId) -> bool:
+        """Tell a member that its log was longer. Returns True if its message is used anyway, as members may lie."""
+        self._testify(sender)
+        return self._members_may_lie()
+
+    def _members_may_lie(self) -> bool:
+        return any(group.certified for group in self.groups.values())
+
+    def _testify(self, peer: NodeId) -> None:
+        """Send a member the longest log that it has shown."""
+        report = self._witness.reports.get(peer)
+        if report is not None and not self._stopped:
+            self.network.send(peer, wire.encode(report))
+
+    def _check_rollback(self, witness: NodeId, report: wire.Witnessed) -> None:
+        """Begin to recover all logs if the report proves a rollback. The new generation is saved with this fact."""
+        copy = self._hard_states
+        if not self.own_log.lacks(report) or (copy.generation or 0) != self.own_log.generation:
+            return
+        if self._was_told and self._members_may_lie():
+            return  # One report is enough, and a liar could send many.
+        self._was_told = True
+        if copy.generation is not None or not report.generation:  # Otherwise only the generation was lost.
+            damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
+            for group in self.groups.values():
+                self._recover_log(group, damage)
+            self._rollback = self.groups[DEFAULT_GROUP].log_damage
+            self.say(f"{damage}: {_RECOVERS if self._rollback else 'this member recovers them from the others'}")
+        copy.keep_generation(self.own_log.generation_after(report))
+        copy.save(self._copied)
+
+    def _recover_log(self, group: Group, damage: str) -> None:
+        """Let a running group recover its log, unless its engine can't, or the others could elect no leader."""
+        if self._can_recover[group.id] and _has_quorum_without(group.status().members, self.identity.member):
+            group.recover_log(damage)
+        self._keep_hard_state(group, group.log_damage)
 
     def _ends_probation(self, probation: Probation, sender: NodeId, said: wire.AnyFrame) -> bool:
         if probation.ends(sender, said):
@@ -629,6 +685,7 @@ class Host:
 
     def link_up(self, peer: NodeId) -> None:
         self.links.add(peer)
+        self._testify(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))
 
     def link_down(self, peer: NodeId) -> None:
@@ -679,3 +736,7 @@ class Host:
         if not self._stopped:
             for driver in self._drivers.values():
                 driver.add_event(make())
+
+
+def _has_quorum_without(members: Members, node: NodeId) -> bool:
+    return quorum_of(members)({*members.voters, *members.outgoing} - {node})

@@ -344,6 +344,7 @@ class Keyspaces:
         for group, machine in machines(keyspace, first).items():
             settings = self._group_settings(keyspace, group)
             groups[group] = self._host.open_group(group, self._consensus, machine, Members(keyspace.voters), settings)
+            groups[group].catch_up()
         self._open[keyspace.name] = OpenKeyspace(self._host, keyspace, groups, self._timeout, self._version, first)
 
     def _group_settings(self, keyspace: Keyspace, group: GroupId) -> Settings:

@@ -4,7 +4,8 @@
   last read index that it has applied. So it needs neither the clocks of other members nor new messages. While bounded
   reads come, the node requests the next read index in time, so that they need not wait.
 - A *session* read waits until the state has the revision of its token. If that takes long, the node requests a read
-  index: then it either gets the revision, or learns that the cluster does not have it.
+  index: then it either gets the revision, or learns that the cluster does not have it. After a start, it also
+  waits until the state has been current once.
 
 Evidence: tests/node/test_leveled_reads.py; the workload `levels` of the simulator.
 """
@@ -60,7 +61,7 @@ class LeveledReads:
         consistency = level.consistency
         if consistency is Consistency.EVENTUAL:
             return True
-        if consistency is Consistency.LINEARIZABLE:
+        if consistency is Consistency.LINEARIZABLE or self._group.read_waiters.is_behind:
             return False
         if consistency is Consistency.BOUNDED:
             age = self.age()
@@ -96,11 +97,13 @@ class LeveledReads:
                 drift = self._group.engine.settings.clock_drift
                 oldest = self._clock.now() - level.max_staleness * MILLION // (MILLION + drift)
                 self._group.read_index(partial(self._is_recent, read), oldest)
+            elif self._group.read_waiters.is_behind:
+                self._group.read_index(partial(self._is_recent, read))
             else:
                 self._wait_for_revision(read)
 
     def _is_recent(self, read: _WaitingRead, error: OstrakaError | None) -> None:
-        """Continue a bounded read after its read index. `error`: None, or why the read index failed."""
+        """Continue a read after its read index. `error`: None, or why the read index failed."""
         if error is None:
             self._wait_for_revision(read)
         else:

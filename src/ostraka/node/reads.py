@@ -20,6 +20,7 @@ class ReadWaiters:
         self.asked: dict[Token, list[Ready]] = {}
         # The applied state contains all that was committed at this instant. None: that is unknown.
         self.current_at: Instant | None = None
+        self.is_behind = False  # True from the start of a group until its applied state has been current once.
         self.on_applied: dict[Callable[[], None], None] = {}  # Called after entries were applied.
         self._asked_at: dict[Token, Instant] = {}
         self._waiting: list[tuple[Index, Token]] = []  # Heap of reads that wait until an index is applied.
@@ -50,6 +51,7 @@ class ReadWaiters:
         while self._waiting and self._waiting[0][0] <= applied:
             token = heapq.heappop(self._waiting)[1]
             self.current_at = max(self.current_at or 0, self._asked_at[token])
+            self.is_behind = False
             self.end(token, None)
         for callback in list(self.on_applied):
             callback()

@@ -4,7 +4,8 @@ Both copies must be durable before a message that depends on them is sent. So if
 has the promised terms and votes. The file changes only with a term or a vote. It is always replaced as a whole, so it
 is never torn.
 
-For a group that recovers its log (`consensus.raft.log_recovery`), the file also says what was damaged.
+For a group that recovers its log (`consensus.raft.log_recovery`), the file also says what was damaged. It also has the
+generation of the log (`node.rollback`).
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
 class _Content(msgspec.Struct, frozen=True, array_like=True):
     disk: int  # Id of the disk that the file belongs to; a copy on another disk is invalid.
     groups: dict[GroupId, Kept]
+    generation: int | None = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -51,6 +53,8 @@ class HardStates:
         self.groups: Final[dict[GroupId, Kept]] = {}
         self.damage = ""  # Damage of the file; "" if there is none.
         self.dirty = False  # True if `groups` has unsaved changes.
+        self.generation: int | None = 0  # Rises whenever the log has lost records. None: it was lost with this file.
+        self.saved_generation = 0  # The durable generation; 0 if it was lost.
         self._saving = False
         self._under_way = 0  # The first log record that waits for the save in progress; 0: none.
         self._next = 0  # The first log record that waits for the next save; 0: none.
@@ -63,6 +67,7 @@ class HardStates:
         else:
             self._owner = content.disk
             self.groups.update(content.groups)
+            self.generation, self.saved_generation = content.generation, content.generation or 0
 
     def belong(self, identity: Identity) -> None:
         """Declare which disk this is. A file of another disk counts as damaged."""
@@ -76,6 +81,10 @@ class HardStates:
         if self.groups.get(group) != kept:
             self.groups[group] = kept
             self.dirty = True
+
+    def keep_generation(self, generation: int | None) -> None:
+        """Change the generation. It is durable after the next `save`."""
+        self.generation, self.dirty = generation, True
 
     def forget(self, group: GroupId) -> None:
         """Remove the hard state of a deleted group."""
@@ -106,6 +115,7 @@ class HardStates:
             return
         self._saving, self.dirty = True, False
         self._under_way, self._next = self._next, 0
+        generation = self.generation or 0
         file = self._disk.create(_NEW)
         file.append(self._encoded())
 
@@ -119,7 +129,7 @@ class HardStates:
 
         def saved(error: OSError | None) -> None:
             if error is None:
-                self._saving, self._under_way = False, 0
+                self._saving, self._under_way, self.saved_generation = False, 0, generation
                 self.save(done)
             done(error)
 
@@ -134,9 +144,10 @@ class HardStates:
         file.close()
         self._disk.rename(_NEW, FILE)
         self._disk.flush_dir("hard-state.name")
+        self.saved_generation = self.generation or 0
 
     def _encoded(self) -> bytes:
-        text = _HEAD + b"%d\n" % FORMAT + _encode(_Content(self._owner, self.groups))
+        text = _HEAD + b"%d\n" % FORMAT + _encode(_Content(self._owner, self.groups, self.generation))
         return text + b"%08x\n" % google_crc32c.value(text)
 
 

@@ -45,10 +45,14 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
-    """A message of the consensus protocol. The engine decodes it."""
+    """A message of the consensus protocol, which the engine decodes, and the sender's log: see `node.rollback`."""
 
     group: GroupId
     message: msgspec.Raw
+    life: int = 0  # Identifies the sender's process. 0: the sender does not describe its log.
+    generation: int = 0
+    began: int = 0  # Sequence number of the log's last record at the start of this process.
+    durable: int = 0  # Sequence number up to which the log is durable.
 
 
 class AskChunk(Frame, frozen=True, gc=False, tag=2):
@@ -113,7 +117,19 @@ class DiskChecked(Frame, frozen=True, gc=False, tag=7):
     refusal: str  # Names the other disk that is registered; "" if there is none.
 
 
-AnyFrame = ConsensusMessage | AskChunk | Chunk | NoChunk | CheckDisk | DiskChecked
+class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
+    """The longest log that the receiver has shown to the sender, with the fields of `ConsensusMessage`.
+
+    It is no `Frame`, because the sender updates it in place.
+    """
+
+    group: GroupId  # The default group.
+    life: int
+    generation: int
+    durable: int
+
+
+AnyFrame = ConsensusMessage | AskChunk | Chunk | NoChunk | CheckDisk | DiskChecked | Witnessed
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
@@ -124,7 +140,7 @@ decode_hello: Final = msgspec.msgpack.Decoder(Hello).decode
 """Decodes a hello. Raises `msgspec.DecodeError`."""
 
 
-def encode(frame: Frame | Hello) -> bytes:
+def encode(frame: Frame | Hello | Witnessed) -> bytes:
     """Encode a frame, without the length before it."""
     return _encode(frame)
 
@@ -134,9 +150,12 @@ def roster_statement(roster: Roster) -> bytes:
     return b"roster" + _encode((roster.members, roster.first))
 
 
-def encode_message(group: GroupId, message: Message) -> bytes:
+def encode_message(
+    group: GroupId, message: Message, life: int = 0, generation: int = 0, began: int = 0, durable: int = 0
+) -> bytes:
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
-    return _encode(ConsensusMessage(group, message))  # type: ignore[arg-type]  # Making a `Raw` first would copy it.
+    # Making a `Raw` first would copy the message.
+    return _encode(ConsensusMessage(group, message, life, generation, began, durable))  # type: ignore[arg-type]
 
 
 def find_mismatch(hello: Hello, mine: Hello) -> str:

@@ -8,14 +8,15 @@ import pytest
 
 from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.pbft.certificates import digest_of
-from ostraka.consensus.pbft.messages import Commit, HardState, Prepare, Report, ViewChange
+from ostraka.consensus.pbft.messages import Commit, Forward, HardState, Prepare, Report, ViewChange
+from ostraka.consensus.pbft.requests import Ledger
 from ostraka.consensus.raft.messages import Installed
 from ostraka.errors import Corruption
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import TakeSnapshot
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Position
-from ostraka.model.requests import SnapshotMeta, genesis
+from ostraka.model.requests import Batch, SnapshotMeta, genesis
 
 from .keys import signer
 from .lone import FOUR, Lone, commit, entry, pre_prepare, prepare
@@ -72,7 +73,7 @@ def test_what_is_decided_is_executed_again_from_where_the_state_is() -> None:
 def test_each_life_has_its_own_number() -> None:
     lone = Lone()
     lone.do()
-    assert lone.replica.life == 1 and lone.restart().replica.life == 2
+    assert lone.replica.life == 1 and lone.restart().replica.life > 1
 
 
 def test_a_checkpoint_that_was_not_signed_is_taken_again() -> None:
@@ -94,3 +95,11 @@ def test_the_hard_state_alone_tells_the_view() -> None:
 def test_records_of_another_engine_are_refused() -> None:
     with pytest.raises(Corruption, match="another engine"):
         PBFT.restore(2, Settings(), Random(1), signer(2), [Installed(Position(1, 1))], genesis(FOUR), 0)
+
+
+def test_a_replica_from_an_older_copy_continues_after_its_life_in_the_ledger() -> None:
+    ledger = Ledger()
+    ledger.settle(Batch(2, 1 << 40, 1, b""))
+    lone = Lone(applied=SnapshotMeta(0, 1, 1, FOUR, ledger=ledger.encode()))
+    lone.propose(1)
+    assert ledger.is_due(lone.said(Forward).batch)

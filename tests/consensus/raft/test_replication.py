@@ -239,16 +239,15 @@ def test_answers_of_other_terms_and_stale_rejections_change_nothing() -> None:
         assert (progress.match, progress.next, progress.probing) == before, answer
 
 
-def test_a_member_that_lost_what_it_acknowledged_is_asked_with_heartbeats_only() -> None:
+def test_a_member_that_lost_what_it_acknowledged_gets_it_again() -> None:
     lone = Lone().lead()
     lone.propose(1)
     lone.save()
     lone.acknowledge(2)
     lone.do(LinkDown(2))
     lone.receive(2, Appended(1, False, 2, 0, Position(0, 1)))
-    lone.propose(2)
-    assert [send.to for send in lone.sends(Append)] == [(3,)]
-    assert lone.replica.role.progress[2].match == 2  # type: ignore[union-attr]
+    [send] = lone.sends(Append)
+    assert send.to == (2,) and [entry.index for entry in send.message.entries] == [1, 2]  # type: ignore[attr-defined]
 
 
 def test_pipelining_stops_at_the_window_and_goes_on_with_answers() -> None:

@@ -28,11 +28,22 @@ from ostraka.consensus import log_recovery
 from ostraka.consensus.log_recovery import LogRecovery
 from ostraka.consensus.multipaxos import membership, proposals
 from ostraka.consensus.multipaxos.messages import Accepted, AnnounceLogRecovery, Goal
-from ostraka.consensus.multipaxos.roles import Follower, Leader, Progress
+from ostraka.consensus.multipaxos.roles import Follower, Leader, Progress, Stopped
+from ostraka.model.events import LogLost
 from ostraka.model.ids import NodeId
 
 if TYPE_CHECKING:
     from ostraka.consensus.multipaxos.replica import Replica
+
+
+def on_log_lost(replica: Replica, event: LogLost) -> None:
+    """Begin the recovery as a follower."""
+    if isinstance(replica.role, Stopped):
+        return
+    if not isinstance(replica.role, Follower):
+        replica.become(Follower(), 0)
+    log_recovery.begin(replica)
+    replica.reset_election_timer()
 
 
 def send_goal(replica: Replica, role: Leader, sender: NodeId, progress: Progress, message: Accepted) -> None:

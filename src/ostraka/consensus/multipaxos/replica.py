@@ -391,6 +391,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.ChangeMembers: membership_change.on_change_members,
     events.TransferLeadership: on_transfer,
     events.ForgetLeader: election.on_forget_leader,
+    events.LogLost: log_recovery.on_log_lost,
     events.StoodStill: election.on_stood_still,
     events.Applied: log_compaction.on_applied,
     events.SnapshotTaken: log_compaction.on_taken,

@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 WINDOW: Final = 64
 """Maximum number of open batches of one node. This number is part of the protocol: it must never change."""
 
+LIFE_STEP_BITS: Final = 24
+"""The number of a life exceeds that of the previous one by a random number with this many bits."""
+
 REPLY_TIMEOUTS: Final = 5
 """Number of election timeouts after which a caller gets an unknown outcome. The node still repeats the batch."""
 
@@ -42,7 +45,7 @@ REPLY_TIMEOUTS: Final = 5
 class Account(msgspec.Struct, array_like=True):
     """The executed batches of one node since its last start: all numbers up to `floor`, and the numbers in `above`."""
 
-    life: int  # Number of starts of the node.
+    life: int  # Rises with each start of the node.
     floor: int = 0
     above: list[int] = []  # Ascending.
 
@@ -53,6 +56,11 @@ class Ledger:
     def __init__(self, data: bytes = b"") -> None:
         """`data`: an encoded ledger."""
         self._accounts: dict[NodeId, Account] = _decode(data) if data else {}
+
+    def life_of(self, node: NodeId) -> int:
+        """The last life in which a batch of this node was executed; 0: there is none."""
+        account = self._accounts.get(node)
+        return 0 if account is None else account.life
 
     def is_settled(self, batch: Batch) -> bool:
         """True if the batch has been executed, or can no longer be executed."""
@@ -148,6 +156,8 @@ def is_due(replica: Replica) -> bool:
 def submit(replica: Replica) -> None:
     """Send new batches to the primary. Send batches that are not executed in time to all members. (§4.1)"""
     callers = replica.own_requests
+    if replica.ledger.life_of(replica.id) > replica.life:
+        begin_later_life(replica, callers)
     while (callers.incoming or callers.reading) and is_due(replica):
         seal(replica, callers)
     for each in callers.open.values():
@@ -156,6 +166,17 @@ def submit(replica: Replica) -> None:
             each.again_at = replica.now + replica.view_timeout * intervals(each.forward.batch)
             send_to_all(replica, each.forward)
     expire(replica, callers)
+
+
+def begin_later_life(replica: Replica, callers: OwnRequests) -> None:
+    """Continue after the life in the ledger, which an older copy of the disk lacks. Else no batch would be executed."""
+    for each in callers.open.values():
+        callers.size -= len(each.forward.batch.requests)
+        give_up(replica, each)
+    callers.open.clear()
+    step = 1 + replica.life % (1 << LIFE_STEP_BITS)  # These bits are random.
+    replica.life, callers.numbers = replica.ledger.life_of(replica.id) + step, 0
+    replica.save_state()
 
 
 def seal(replica: Replica, callers: OwnRequests) -> None:

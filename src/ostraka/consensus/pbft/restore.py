@@ -35,6 +35,7 @@ from ostraka.consensus.pbft.messages import (
     Stable,
 )
 from ostraka.consensus.pbft.replica import Replica
+from ostraka.consensus.pbft.requests import LIFE_STEP_BITS
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.errors import Corruption
 from ostraka.model.effects import Record, TakeSnapshot
@@ -60,7 +61,9 @@ def restore(
     if state is None:
         stable = Stable(applied.index, digest_of(applied), ())
         state = HardState(0, True, None, 0, (Certified(applied, stable),), stable)
-    state = HardState(state.view, state.active, state.change, state.life + 1, state.states, state.stable)
+    # Two starts from the same copy of a disk must not get the same life: their batches would have the same numbers.
+    life = state.life + 1 + (0 if first_life else dice.getrandbits(LIFE_STEP_BITS))
+    state = HardState(state.view, state.active, state.change, life, state.states, state.stable)
     log, own = replay(records, min(applied.index, state.stable.index))
     replica = Replica(own_id, settings, sign, applied, state, log, now)
     replica.states.own = own

@@ -18,10 +18,22 @@ from typing import TYPE_CHECKING
 from ostraka.consensus import log_recovery
 from ostraka.consensus.log_recovery import LogRecovery
 from ostraka.consensus.raft.messages import AnnounceLogRecovery, End
+from ostraka.consensus.raft.roles import Follower, Stopped
+from ostraka.model.events import LogLost
 from ostraka.model.ids import NodeId
 
 if TYPE_CHECKING:
     from ostraka.consensus.raft.replica import Replica
+
+
+def on_log_lost(replica: Replica, event: LogLost) -> None:
+    """Begin the recovery as a follower."""
+    if isinstance(replica.role, Stopped):
+        return
+    if not isinstance(replica.role, Follower):
+        replica.become(Follower(), 0)
+    log_recovery.begin(replica)
+    replica.reset_election_timer()
 
 
 def on_end(replica: Replica, sender: NodeId, message: End) -> None:

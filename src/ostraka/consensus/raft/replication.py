@@ -185,13 +185,15 @@ def on_appended(replica: Replica, sender: NodeId, answer: Appended) -> None:
         progress.round = answer.round
     if answer.life:
         replica.send_now((sender,), End(replica.term, answer.life, replica.log.last.index))
-        if not answer.ok and answer.match <= progress.match:
-            progress.match = 0  # The follower reports that it has lost acknowledged entries. The commit index stays.
+    if not answer.ok and answer.match <= progress.match and (answer.life or progress.reconnected):
+        # The follower has lost acknowledged entries, also if it does not know that. The commit index stays. If the
+        # refusal is only late, some entries are sent again.
+        progress.match = 0
     if answer.ok:
         if answer.match > progress.match:
             role.commit_check_due, progress.matched_at = True, replica.now
         progress.matches(answer.match)
-        progress.probing = progress.awaiting = False
+        progress.probing = progress.awaiting = progress.reconnected = False
     elif is_stale(progress, answer.match):
         replica.discard(sender, "a rejection of what was since resolved")
     else:
@@ -218,6 +220,7 @@ def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
         if (progress := replica.role.progress.get(event.peer)) is not None:
             # Don't probe at a compacted entry: the leader would offer a snapshot that the follower may not need.
             progress.probe(progress.next if progress.match < replica.log.base.index else 0)
+            progress.reconnected = True
     elif event.peer == replica.leader:  # Requests that were forwarded without a link are lost, too.
         replica.pending.lose_submitted()
 

@@ -65,6 +65,7 @@ class Progress:
     matched_at: Instant = 0  # The time when `match` last advanced.
     probing: bool = True
     awaiting: bool = False  # A probe was sent and is not answered yet.
+    reconnected: bool = False  # The member may have been restarted since its last acknowledgement.
     round: int = 0  # The last read round that the member acknowledged.
     loading: Token = 0  # The load from disk that the member waits for; 0: none.
     commit_sent: Index = 0  # The commit index that was last sent to the member.

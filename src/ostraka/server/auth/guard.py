@@ -19,6 +19,7 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.database.users import Caller
 from ostraka.server.auth.second_check import SecondCheck, WaitingStream
+from ostraka.server.services.catching_up import LOCAL_READS, call_after_catching_up, stream_after_catching_up
 from ostraka.server.services.keyspace_calls import DEFAULT
 from ostraka.server.services.leveled_kv import names_level
 from ostraka.server.services.member import Member
@@ -112,6 +113,7 @@ class _GuardedMethod:
         self.member: Final = member
         self._access: Final = member.access
         self._need: Final = need
+        self._waiters: Final = member.group.read_waiters if path in LOCAL_READS else None
         self._is_alarm: Final = path == _ALARM
         self.unary: Final = route.unary
         self._stream: Final = route.stream
@@ -122,6 +124,9 @@ class _GuardedMethod:
         """Serve a unary call."""
         unary = self.unary
         assert unary is not None, "`Guard.install` replaces only existing handlers"
+        if self._waiters is not None and self._waiters.is_behind and not self._is_leveled(call):
+            call_after_catching_up(self.member, call, (self.member.group,), partial(self.serve, call, message))
+            return
         if call.head.has_options:
             if KEYSPACE in call.head.metadata and (sharded := self._sharded_route(call)) is not None:
                 assert sharded.unary is not None, "the method is unary in all keyspaces"
@@ -142,6 +147,8 @@ class _GuardedMethod:
     def open(self, call: ServerCall) -> Receiver:
         """Serve a new stream."""
         assert self._stream is not None, "`Guard.install` replaces only existing handlers"
+        if self._waiters is not None and self._waiters.is_behind:
+            return stream_after_catching_up(self.member, call, (self.member.group,), self.open)
         if KEYSPACE in call.head.metadata and (sharded := self._sharded_route(call)) is not None:
             assert sharded.stream is not None, "the method is a stream in all keyspaces"
             return sharded.stream(call)
@@ -150,6 +157,9 @@ class _GuardedMethod:
         waiting = WaitingStream(call, self._stream)
         self._check_again(call, b"", waiting.begin)
         return waiting
+
+    def _is_leveled(self, call: ServerCall) -> bool:
+        return self._leveled is not None and names_level(call.head)
 
     def _sharded_route(self, call: ServerCall) -> Route | None:
         """The handler for the sharded keyspace that the call names. None: the method is the same for all keyspaces."""

@@ -274,6 +274,7 @@ class MemberLifecycle:
 
     def _registration_answered(self, reply: Reply) -> None:
         self._is_registered = True
+        self.group.read_waiters.is_behind = False  # All entries from before this start precede the registration.
         if reply == error_messages.REMOVED:
             self.host.clock.call_soon(self.host.expelled)
         else:

@@ -18,10 +18,16 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import Failure, ListKeyspaces
 from ostraka.database.error_messages import FUTURE_REVISION
 from ostraka.errors import Conflict, FutureRevision, OstrakaError, Refused
+from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.second_check import SecondCheck, WaitingStream
 from ostraka.server.services.calls import PendingCall, Tally, finish, refuse
+from ostraka.server.services.catching_up import (
+    any_behind,
+    call_after_catching_up,
+    stream_after_catching_up,
+)
 from ostraka.server.services.member import Member
 from ostraka.server.services.unimplemented import UnimplementedMethod
 from ostraka.sharding.commands import ReadClock, Snapshot, Timestamp
@@ -69,6 +75,8 @@ METHODS_FOR_USERS: Final = frozenset(
 )
 """Methods of sharded keyspaces that need permissions for keys, which the services check. Others need the role root."""
 
+_RANGE: Final = "/etcdserverpb.KV/Range"
+_LOCAL_READS: Final = (_RANGE, "/etcdserverpb.Watch/Watch")  # The other methods never answer from the local state.
 _MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
 _MEMBERS_ARE_ELSEWHERE: Final = (
     "ostraka: the port of a keyspace does not list members, since their client URLs lead to the default keyspace: use "
@@ -122,6 +130,8 @@ class _ShardedMethod:
         elif isinstance(found, tuple):
             again = partial(self.serve, call, message, checks)
             SecondCheck(self._member, self._tally, call, lambda: self._refusal(call, checks > 0), again).begin()
+        elif _must_catch_up(found, call):
+            call_after_catching_up(self._member, call, found.groups.values(), partial(self.serve, call, message))
         else:
             self._handler(found, call, message)
 
@@ -142,6 +152,8 @@ class _ShardedStream:
         """Pass the stream to the opener with its keyspace. A refused one is checked again after a read index."""
         found = keyspace_of(self._member, call)
         if not isinstance(found, tuple):
+            if _must_catch_up(found, call):
+                return stream_after_catching_up(self._member, call, found.groups.values(), self.open)
             return self._opener(found, call)
         waiting = WaitingStream(call, self.open)
         SecondCheck(self._member, self._tally, call, lambda: self._refusal(call), waiting.begin).begin()
@@ -150,6 +162,16 @@ class _ShardedStream:
     def _refusal(self, call: ServerCall) -> Refusal | None:
         found = keyspace_of(self._member, call)
         return found if isinstance(found, tuple) else None
+
+
+def _must_catch_up(keyspace: OpenKeyspace, call: ServerCall) -> bool:
+    """True if the call could show an older state of the keyspace than this member has shown before its start."""
+    head = call.head
+    return (
+        head.path in _LOCAL_READS
+        and any_behind(keyspace.groups.values())
+        and (head.path != _RANGE or head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL)
+    )
 
 
 def keyspace_of(member: Member, call: ServerCall) -> OpenKeyspace | Refusal:

@@ -58,6 +58,7 @@ class Member:
         self.internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
         self.disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
         self.ready = True  # True once this member has a state and is registered: then it serves clients.
+        self.is_stopping = False  # True once `stop` was called.
         self.full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
@@ -158,6 +159,7 @@ class Member:
 
     def stop(self) -> None:
         """End all streams and waiting calls that would not end by themselves, since this member is about to stop."""
+        self.is_stopping = True
         for end in self.on_stop:
             end()
 

@@ -179,6 +179,8 @@ class Member:
             self._world.note(f"n{self.node} can't start: {error}")
             self.crash()
             return
+        if self.node < 0:
+            host.own_log.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
         if host.wal.torn:
             computer.count("a torn tail cut")
         endpoint.was_removed = partial(was_removed, host, group)

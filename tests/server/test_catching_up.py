@@ -1,0 +1,99 @@
+"""After its start, a member shows no state until it has caught up, except at the level eventual."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.api.services import METHODS
+from ostraka.model.consistency import CONSISTENCY
+from ostraka.model.ids import SECOND
+from ostraka.server.services.catching_up import LOCAL_READS
+from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
+
+from .scripted import REQUEST_TIMEOUT, World
+from .sharded import ORDERS, ShardedWorld
+
+RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
+GET = etcd.RangeRequest(key=b"k", serializable=True)
+CREATE = etcd.WatchRequest(create_request=etcd.WatchCreateRequest(key=b"k"))
+
+
+@pytest.fixture
+def world():
+    world = World()
+    world.group.read_waiters.is_behind = True
+    return world
+
+
+def wait(world, duration=SECOND):
+    world.host.pass_time(duration)
+    world.settle()
+
+
+def catch_up(world):
+    world.decided(PUT, etcd.PutRequest(key=b"k", value=b"missed"))
+    world.group.read_waiters.is_behind = False
+    wait(world)
+
+
+def test_the_methods_exist():
+    assert METHODS.keys() >= LOCAL_READS
+
+
+@pytest.mark.parametrize(
+    ("path", "ask"),
+    [
+        (RANGE, GET),
+        (RANGE, etcd.RangeRequest(key=b"a", range_end=b"z", serializable=True)),
+        ("/etcdserverpb.KV/Txn", etcd.TxnRequest(success=[etcd.RequestOp(request_range=GET)])),
+    ],
+)
+def test_a_serializable_read_waits(world, path, ask):
+    outcomes = world.call(path, ask)
+    wait(world)
+    assert not outcomes
+    catch_up(world)
+    assert b"missed" in outcomes[0].body
+
+
+def test_a_new_watch_waits_without_a_limit_and_gets_no_old_events(world):
+    watch = world.stream(WATCH, CREATE)
+    wait(world, 10 * REQUEST_TIMEOUT)
+    assert not watch.heard and watch.outcome is None
+    catch_up(world)
+    world.decided(PUT, etcd.PutRequest(key=b"k", value=b"new"))
+    world.settle()
+    assert [event.kv.value for each in watch.heard for event in each.events] == [b"new"]
+
+
+def test_waiting_calls_end_at_their_timeout_without_a_required_leader_and_at_a_stop(world):
+    world.group.leader = 0
+    needs_leader, outcomes = world.call(RANGE, GET, hasleader="true"), world.call(RANGE, GET)
+    assert needs_leader[0].message == NO_LEADER[1] and not outcomes
+    watch = world.stream(WATCH, CREATE)
+    wait(world, REQUEST_TIMEOUT)
+    assert outcomes[0].message == NO_LEADER[1]
+    world.member.stop()
+    wait(world)
+    assert watch.outcome.message == SERVER_STOPPED[1]
+
+
+def test_eventual_reads_and_the_status_do_not_wait(world):
+    eventual = world.call(RANGE, GET, **{CONSISTENCY: "eventual"})
+    status = world.call("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
+    world.settle()
+    assert eventual[0].status == status[0].status == 0
+
+
+def test_a_sharded_keyspace_waits_for_each_of_its_groups():
+    world = ShardedWorld()
+    for group in world.local.groups.values():
+        group.read_waiters.is_behind = True
+        outcomes, watch = world.call(RANGE, GET, **ORDERS), world.stream(WATCH, CREATE, **ORDERS)
+        assert world.finish(world.call(RANGE, GET, **ORDERS, **{CONSISTENCY: "eventual"})).status == 0
+        wait(world)
+        assert not outcomes and not watch.heard
+        group.read_waiters.is_behind = False
+        wait(world)
+        assert world.finish(outcomes).status == 0 and watch.heard[0].created

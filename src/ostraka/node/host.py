@@ -89,8 +89,7 @@ class Host:
         """Open the log, and write the identity into a new directory. `addresses`: the initial peer URLs.
 
         `signer`: for engines that sign. `say` gets messages for the operator. `on_failure` gets the error that ends
-        this member. Raises Corruption for a damaged log that can't be recovered from the other members, NewerFormat,
-        WrongIdentity, OSError.
+        this member. Raises Corruption for a log that the others can't repair, NewerFormat, WrongIdentity, OSError.
         """
         self.clock: Final = clock
         self.store: Final = store
@@ -122,16 +121,13 @@ class Host:
         self._hard_states.belong(self.identity)
         self.own_log: Final = OwnLog(abs(clock.now()) + 1, self._hard_states.saved_generation, self.wal.durable)
         self._witness: Final = Witness()
-        self._was_told = False  # True once a rollback was reported to this process.
-        self._rollback = ""  # The damage after a rollback, until all groups that the lost log had are open again.
         self._scheduled: dict[GroupId, Driver] = {}
         self._connected: dict[NodeId, str] = {}
-        self._turn_is_due = self._started = self._stopped = self._is_leaving = False
+        self._turn_is_due = self._started = self._stopped = self._is_leaving = self._flushing = False
         self._wakeup: Final = WakeupTimer(clock, self._on_wakeup)
         self._alarms: Final[list[tuple[Instant, GroupId]]] = []  # A heap. Only `Group.alarm_at` is valid of each group.
         self._saving: dict[GroupId, Driver] = {}  # The replicas with saves that may not be durable yet.
         self._to_commit: dict[GroupId, Driver] = {}
-        self._flushing = False
         self._flushed_at: Instant = 0
         self._durable_mark_due = False  # True if the log does not mark all durable records as durable yet.
 
@@ -173,10 +169,10 @@ class Host:
             group.begin(restore, members)
         group.log_damage = damage or group.log_damage
         self.join(group, consensus.can_recover_log)
-        if self._rollback and not group.epoch:  # The older copy of the disk may lack this group's whole log.
-            self._recover_log(group, self._rollback)
+        if self.own_log.loss and not group.epoch:  # The older copy of the disk may lack this group's whole log.
+            self._recover_log(group, self.own_log.loss)
         elif group.log_damage.startswith(OLDER_COPY) and group_id == DEFAULT_GROUP:
-            self._rollback = group.log_damage
+            self.own_log.loss = group.log_damage
         if damage or group.is_recovering_log():
             self.say(f"{group.log_damage}: {_RECOVERS}")
         return group
@@ -525,7 +521,7 @@ class Host:
             driver.unflushed_bytes, driver.unflushed_time = 0, 0
         self._flushed_at = self.clock.now()
         # The default group's state names all other groups. They are opened in `done` of an earlier flush, or of this.
-        knows_groups = self._rollback != "" and not self.groups[DEFAULT_GROUP].log_damage
+        knows_groups = self.own_log.loss != "" and not self.groups[DEFAULT_GROUP].log_damage
 
         def flushed(error: Exception | None) -> None:
             if self._stopped:
@@ -539,7 +535,7 @@ class Host:
                     driver.on_flushed(applied)
             self.attempt(done)
             if knows_groups and not self.groups[DEFAULT_GROUP].log_damage:
-                self._rollback = ""
+                self.own_log.loss = ""
 
         self.store.flush(flushed)
 
@@ -570,7 +566,7 @@ class Host:
         behind = any(driver.flushed < driver.applied for driver in self._drivers.values())
         work = sum(driver.unflushed_time for driver in self._drivers.values())
         late = now - self._flushed_at >= self.upkeep.flush_interval or work >= self.upkeep.flush_time
-        if behind and not self._flushing and (late or self._rollback or unflushed >= self.upkeep.flush_bytes):
+        if behind and not self._flushing and (late or self.own_log.loss or unflushed >= self.upkeep.flush_bytes):
             self._flushing = True
             self.attempt(partial(self.flush, self._maintained))
 
@@ -648,15 +644,15 @@ class Host:
         copy = self._hard_states
         if not self.own_log.lacks(report) or (copy.generation or 0) != self.own_log.generation:
             return
-        if self._was_told and self._members_may_lie():
+        if self.own_log.was_told and self._members_may_lie():
             return  # One report is enough, and a liar could send many.
-        self._was_told = True
+        self.own_log.was_told = True
         if copy.generation is not None or not report.generation:  # Otherwise only the generation was lost.
             damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
             for group in self.groups.values():
                 self._recover_log(group, damage)
-            self._rollback = self.groups[DEFAULT_GROUP].log_damage
-            self.say(f"{damage}: {_RECOVERS if self._rollback else 'this member recovers them from the others'}")
+            self.own_log.loss = self.groups[DEFAULT_GROUP].log_damage
+            self.say(f"{damage}: {_RECOVERS if self.own_log.loss else 'this member recovers them from the others'}")
         copy.keep_generation(self.own_log.generation_after(report))
         copy.save(self._copied)
 

@@ -32,6 +32,8 @@ class OwnLog:
         self.life = life  # Differs between all processes of this member, and between generations. Never 0.
         self.generation = generation
         self.began: Final = began  # Sequence number of the last record at the start of this process.
+        self.was_told = False  # True once a rollback was reported to this process.
+        self.loss = ""  # The damage after a rollback, until all groups that the lost log may have had are open again.
 
     def lacks(self, report: Witnessed) -> bool:
         """True if an earlier process had durable records that this one has not found."""

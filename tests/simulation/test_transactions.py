@@ -56,7 +56,7 @@ def test_transactions_equal_the_reference_model(first: int, record_property: Cal
 
 
 def compares_one_key_of_a_range(patch: Patch) -> None:
-    rewrite(patch, txn, "_is_true", "all(", "any(")
+    rewrite(patch, txn, "_is_true", "is_empty = False", "return True")
 
 
 def treats_a_missing_value_as_unequal(patch: Patch) -> None:
@@ -75,7 +75,7 @@ def compares_after_earlier_operations(patch: Patch) -> None:
 
 
 def uses_a_revision_without_a_change(patch: Patch) -> None:
-    rewrite(patch, machine, "Database._delete_range", "if deleted:", "if True:")
+    rewrite(patch, machine, "Database._execute_txn", "if changes:", "if True:")
 
 
 def reports_more_without_more_keys(patch: Patch) -> None:
@@ -91,7 +91,7 @@ def recreates_a_key_with_its_old_version(patch: Patch) -> None:
 
 
 def reports_a_wrong_change(patch: Patch) -> None:
-    rewrite(patch, txn, "_execute_branch", "operation.key, old, new)", "b'k', old, new)")
+    rewrite(patch, txn, "_execute_branch", "operation.key, mvcc", "b'k', mvcc")
 
 
 MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {

@@ -121,6 +121,6 @@ def test_a_request_that_is_repeated_under_another_number_is_found(monkeypatch):
 
     original = CallQueue._answered
     monkeypatch.setattr(CallQueue, "_answered", answered)
-    with pytest.raises(SeedFailed, match="executed twice"):
+    with pytest.raises(SeedFailed, match="once too often"):
         for seed in range(4, 40):  # In seed 4, a leader is lost at the right time.
             World(seed, workload=Counter, nodes=3, faults=[Crashes, Partitions]).run(SECOND)

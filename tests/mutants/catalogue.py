@@ -11,6 +11,7 @@ docs/protocols shows its mutants; those of other files are shown with Raft's.
     tests        all of these must fail: tests by their pytest ids, scenes by their files
     seeds        the simulator must fail too, on one of so many seeds from 0; without it, it need not
     misfortunes  under which, as `ostraka simulate` names them, if not those that each seed draws
+    workload     the simulator's workload, if not the usual one of the catalogue
     nodes        the size of the simulated clusters, if not the one that each seed draws
 """
 
@@ -25,6 +26,7 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent.parent
 SOURCE = ROOT / "src"
 CATALOGUES = sorted(Path(__file__).parent.glob("*.toml"))
+USUAL_WORKLOADS = {"transactions": "sharded", "buckets": "buckets", "levels": "levels"}
 
 
 def page_of(catalogue: Path) -> Path:
@@ -48,6 +50,7 @@ class Mutant:
     seeds: int = 0
     misfortunes: tuple[str, ...] = ()
     nodes: int = 0
+    workload: str = "registers"
     protocol: str = ""  # The name of its catalogue.
 
     @property
@@ -55,12 +58,6 @@ class Mutant:
         """The engine that the simulator runs."""
         package = self.file.split("/")[1] if self.file.startswith("consensus/") else self.protocol
         return package if package in ("multipaxos", "pbft") else "raft"
-
-    @property
-    def workload(self) -> str:
-        """The workload of the simulator."""
-        workloads = {"transactions": "sharded", "buckets": "buckets", "levels": "levels"}
-        return workloads.get(self.protocol, "registers")
 
     def mutated(self) -> str:
         """The module's text with the mistake. Raises ValueError if `old` is not there exactly once."""
@@ -84,6 +81,7 @@ def load(*catalogues: Path) -> list[Mutant]:
     mutants = []
     for catalogue in catalogues:
         for name, fields in tomllib.loads(catalogue.read_text(encoding="utf-8")).items():
+            fields.setdefault("workload", USUAL_WORKLOADS.get(catalogue.stem, Mutant.workload))
             lists = {field: tuple(value) for field, value in fields.items() if isinstance(value, list)}
             mutants.append(Mutant(name, protocol=catalogue.stem, **{**fields, **lists}))
     return mutants

@@ -19,6 +19,7 @@ from ostraka.simulation.cluster.computer import MICROSECOND, MILLION, EventQueue
 
 DELAY: Final[Duration] = MILLISECOND // 10  # The time for which data are on their way, in either direction.
 TURN_TIME: Final[Duration] = 20 * MICROSECOND  # The duration of each turn of a client's loop.
+MAX_LAST_TURNS: Final = 100  # Turns in which the tasks of an abandoned process can end.
 
 
 class Service(Protocol):
@@ -81,6 +82,17 @@ class ClientProcess:
         self._busy_until = 0
         self.stop()
 
+    def abandon(self) -> None:
+        """End the process at once, since the simulation has ended. Otherwise Python would warn of its tasks."""
+        self._ended = lambda error: None
+        if not self.loop.is_closed():
+            self.kill()
+        for _ in range(MAX_LAST_TURNS):
+            for task in asyncio.all_tasks(self.loop):
+                task.cancel()
+            self._busy_until = 0
+            self._turn()
+
     def pause(self, lasting: Duration) -> None:
         """Suspend the process for this time, as SIGSTOP does."""
         self._busy_until = max(self._busy_until, self.queue.now + lasting)
@@ -89,9 +101,9 @@ class ClientProcess:
         """Hold back all data from and to these members, until `heal`."""
         self._cut |= nodes
 
-    def heal(self) -> None:
-        """Deliver the data that were held back, as TCP does."""
-        self._cut.clear()
+    def heal(self, nodes: set[NodeId] | None = None) -> None:
+        """Deliver the data that were held back, as TCP does. `nodes`: only for these members; None: for all."""
+        self._cut = set() if nodes is None else self._cut - nodes
         held, self._held = self._held, []
         for node, deliver in held:
             self.send(node, deliver)
@@ -258,6 +270,11 @@ class _Secrets:
     def __init__(self, dice: Random) -> None:
         self.randbits: Final = dice.getrandbits
         self.getrandbits: Final = dice.getrandbits
+
+    def token_bytes(self, size: int) -> bytes:
+        return self.randbits(8 * size).to_bytes(size)
+
+    randbytes = token_bytes
 
     def token_hex(self, size: int) -> str:
         return f"{self.randbits(8 * size):0{2 * size}x}"

@@ -132,6 +132,11 @@ class SimulatedNetwork:
                 self._connect((node, peer))
                 self._connect((peer, node))
 
+    def dial_again(self, node: NodeId) -> None:
+        """Let a process try its connections again, as it does after each pause. A peer may now know of its removal."""
+        for peer in sorted(self.peers_of(node)):
+            self._connect((node, peer))
+
     def _connect(self, link: Link) -> None:
         """Connect one node to another. If the other node refuses, tell the first node the reason."""
         node, peer = (self._endpoints.get(end) for end in link)

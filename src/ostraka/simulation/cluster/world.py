@@ -44,13 +44,15 @@ from ostraka.simulation.judges.judge import Judge
 from ostraka.simulation.judges.rules import rule_of, violated_rule
 from ostraka.simulation.tools.scenario import MINUTE, Scenario
 from ostraka.simulation.tools.trace import FaultsEnded, Note, Paused, Run, Sink, Trace, Violated
-from ostraka.simulation.workloads.buckets import BUCKET_FAULTS, MIN_FAULT_DURATION, BucketClients
+from ostraka.simulation.workloads.buckets import BucketClients
 from ostraka.simulation.workloads.histories import HISTORIES
 from ostraka.simulation.workloads.levels import Levels
 from ostraka.simulation.workloads.locks import Locks
+from ostraka.simulation.workloads.mix.clients import Mix
 from ostraka.simulation.workloads.object_calls import as_workload
 from ostraka.simulation.workloads.permissions import Permissions
-from ostraka.simulation.workloads.registers import Registers, Undecided, Workload
+from ostraka.simulation.workloads.programs import Programs
+from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided, Workload
 from ostraka.simulation.workloads.sharded_histories import any_sharded
 from ostraka.simulation.workloads.transactions import Transactions
 from ostraka.simulation.workloads.watches import Watches
@@ -140,6 +142,7 @@ class World:
         self.network: Final = SimulatedNetwork(self, self.dice("network"))
         self.network.on_send = self.judge.sent
         self.workload: Final = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
+        self._staged: Final = self.workload if isinstance(self.workload, StagedWorkload) else None
         # True: correctness depends on clocks, so no fault makes a clock jump.
         self.trusts_clocks: Final = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
         self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
@@ -149,10 +152,10 @@ class World:
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
-        if isinstance(self.workload, BucketClients):
-            return draw_faults(self.dice, BUCKET_FAULTS)
         kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if self.consensus.can_recover_log else COMMON_FAULTS
-        return draw_faults(self.dice, (*kinds, *BYZANTINE_FAULTS) if self.consensus.signs and nodes > 3 else kinds)
+        if self.consensus.signs and nodes > 3:
+            kinds = (*kinds, *BYZANTINE_FAULTS)
+        return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
 
     def dice(self, concern: str) -> Random:
         """Create a random source for one purpose. Draws from it do not affect the other random sources."""
@@ -251,7 +254,7 @@ class World:
 
     def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
         """Open the buckets of a node that starts. Other workloads have none, so their seeds keep their runs."""
-        return self.workload.open_buckets(node, host, group) if isinstance(self.workload, BucketClients) else None
+        return None if self._staged is None else self._staged.open_buckets(node, host, group)
 
     def allows_call(self, earlier: int) -> bool:
         """True if a client may make another call, after `earlier` calls of all clients. See `Scenario.calls`."""
@@ -323,6 +326,9 @@ class World:
             self.trace.add(Violated, str(error), self.judge.violated_invariant(error), *violated_rule(error))
             scenario = msgspec.structs.replace(self.scenario, minutes=fault_duration / MINUTE)
             raise SeedFailed(scenario, self.now, str(error)) from error
+        finally:
+            if isinstance(self.workload, Programs):
+                self.workload.abandon()
 
     def start(self, late: Sequence[Fault] = ()) -> None:
         """Start the nodes, the clients, and all faults except the late ones."""
@@ -338,17 +344,15 @@ class World:
         self.workload.begin()
 
     def _run(self, fault_duration: Duration) -> None:
-        # Buckets can only be created while the default group makes progress, so most faults begin later.
-        has_buckets = isinstance(self.workload, BucketClients)
-        late = [each for each in self.faults if has_buckets and not isinstance(each, Drift)]
+        # Clocks can't begin to drift later. Neither can traitors begin later, but PBFT has nothing to set up.
+        is_staged = self._staged is not None and not self.consensus.signs
+        late = [each for each in self.faults if is_staged and not isinstance(each, Drift)]
         self.start(late)
-        if isinstance(self.workload, BucketClients):
-            self.wait_until(self.workload.is_ready, "nodes have opened the buckets")
+        if self._staged is not None:
+            self._staged.set_up()
             for fault in late:
                 fault.begin(self)
-            if not any(isinstance(fault, MemberChanges) for fault in late):
-                self.workload.lose_disk()
-            fault_duration = self.now + max(fault_duration, MIN_FAULT_DURATION)
+            fault_duration = self.now + max(fault_duration, self._staged.min_fault_duration)
         while self.now < fault_duration:
             self._process_until(min(fault_duration, self.now + SECOND))
         self._end_faults()
@@ -390,6 +394,8 @@ class World:
 
     def _removed_members_ended(self) -> bool:
         """True if all removed members have ended. A member that can't learn about its removal is stopped here."""
+        for node in sorted(self.member_churn.removed.intersection(self.nodes)):
+            self.network.dial_again(node)
         if self.member_churn.removed.intersection(self.nodes) != set(self.member_churn.unreachable()):
             return False
         for node in self.member_churn.unreachable():
@@ -508,5 +514,6 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     **HISTORIES,
     "sharded": any_sharded,
     "buckets": BucketClients,
+    "mix": Mix,
 }
 """Workloads by the names that `--workload` accepts."""

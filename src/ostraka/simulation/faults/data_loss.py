@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.commands import ListMembers
-from ostraka.model.ids import MILLISECOND, SECOND, Index, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Epoch, GroupId, Index, NodeId, roll
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.simulation.faults.recoverability import (
     Damage,
@@ -19,6 +19,8 @@ from ostraka.simulation.faults.recoverability import (
 
 if TYPE_CHECKING:
     from ostraka.node.group import Group
+    from ostraka.node.host import Host
+    from ostraka.simulation.cluster.member import Image
     from ostraka.simulation.cluster.world import World
 
 
@@ -161,6 +163,57 @@ class LostDisks(RecurringFault):
             if world.members[node].has_lost_its_disk:
                 world.crash(node)
                 world.members[node].return_disk()
+
+
+class OlderDisks(RecurringFault):
+    """One member starts from an earlier copy of its disk, such as a snapshot of its volume.
+
+    The member can't see this itself, and the others may not have told it before the next election. So it happens only
+    to a follower, at a moment when all members have the same entries and epochs.
+    """
+
+    name = "a disk goes back to an older copy"
+    mean_interval = SECOND
+
+    def __init__(self, strength: int, dice: Dice) -> None:
+        super().__init__(strength, dice)
+        self._images: Final[dict[NodeId, Image]] = {}
+
+    def inject(self, world: World) -> None:
+        limits = world.damage_limits
+        allowed = [node for node in world.nodes if limits.allows(node, Damage.OLDER)]
+        if not allowed or any(world.members[each].has_lost_its_disk for each in world.nodes):
+            return
+        node = next((each for each in allowed if each in self._images), 0) or self._pick(allowed)
+        if node in self._images and roll(self._dice, 3):
+            self._restore_when_safe(world, node, 50)
+        elif node not in limits.damaged or limits.damaged[node] is Damage.OLDER:
+            world.crash(node)
+            self._images[node] = world.members[node].image()
+
+    def _restore_when_safe(self, world: World, node: NodeId, times: int) -> None:
+        if self.ended or not times or not world.damage_limits.allows(node, Damage.OLDER):
+            return
+        first, *others = [_progress(world.members[each].host) for each in world.nodes]
+        host = world.members[node].host
+        leads = host is not None and any(each.role == "leader" for each in host.groups.values())
+        if first is None or leads or any(each != first for each in others):
+            world.at(world.now + 10 * MILLISECOND, partial(self._restore_when_safe, world, node, times - 1))
+            return
+        world.counts["a disk from an older copy"] += 1
+        world.note(f"n{node}: its disk goes back to an older copy")
+        world.damage_limits.record(node, Damage.OLDER)
+        world.crash(node)
+        world.judge.forget_promises(node)
+        world.members[node].restore(self._images[node])
+
+
+def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
+    """The epoch and the last entry of each group. None: the member is down, or a group has work in progress."""
+    statuses = {} if host is None else {number: group.status() for number, group in host.groups.items()}
+    if not statuses or any(each.applied < each.last or not each.leader for each in statuses.values()):
+        return None
+    return sorted((number, each.epoch, each.last) for number, each in statuses.items())
 
 
 def _is_registered(group: Group, node: NodeId) -> bool:

@@ -10,7 +10,7 @@ changes allow no damage: a minority of the present members could later be all re
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
 from typing import Final
 
@@ -28,6 +28,7 @@ class Damage(StrEnum):
     LOG = "log"
     COPY = "second copy of the hard state"
     TABLE = "table"
+    OLDER = "all data since an earlier time"
 
 
 class DamageLimits:
@@ -36,6 +37,7 @@ class DamageLimits:
     def __init__(self, nodes: int) -> None:
         """Each decided entry is stored by a majority of `nodes` members. With 0, no damage is allowed."""
         self.damaged: Final[dict[NodeId, Damage]] = {}
+        self.only: Sequence[NodeId] | None = None  # Only these members may be damaged. None: all may.
         self._max_damaged: Final = (nodes - 1) // 2
         self._restarted: Final[set[NodeId]] = set()  # Damaged members that have restarted since the damage.
 
@@ -46,6 +48,8 @@ class DamageLimits:
 
     def allows(self, node: NodeId, damage: Damage) -> bool:
         """True if all acknowledged entries would survive this damage."""
+        if self.only is not None and node not in self.only:
+            return False
         known = self.damaged.get(node)
         if known is not None:
             return known is damage and damage is not Damage.COPY
@@ -62,8 +66,11 @@ class DamageLimits:
     def check_recovered(self, node: NodeId, groups: Iterable[Group]) -> bool:
         """Returns True once, when a damaged member has recovered. The member then no longer counts as damaged.
 
-        `groups`: all groups of the member. They share its log, and each must recover its part.
+        `groups`: all groups of the member. They share its log, and each must recover its part. A member with an older
+        disk may learn of its loss at any later time, so it counts as damaged until the end.
         """
+        if self.damaged.get(node) is Damage.OLDER:
+            return False
         if node not in self.damaged or node not in self._restarted or any(group.log_damage for group in groups):
             return False
         del self.damaged[node]

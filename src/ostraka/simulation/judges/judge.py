@@ -36,6 +36,9 @@ class EngineJudge(Protocol):
     def died(self, node: NodeId) -> None:
         """Forget the memory of a crashed process."""
 
+    def forget_promises(self, node: NodeId) -> None:
+        """Forget the messages of a crashed node, since its disk goes back to an older copy."""
+
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         """Check a frame that a node sends. Returns the engine's message in the frame; None for other frames."""
 
@@ -54,6 +57,7 @@ class GenericJudge:
     def __init__(self, world: World) -> None: ...
     def began(self, node: NodeId, replica: Any) -> None: ...
     def died(self, node: NodeId) -> None: ...
+    def forget_promises(self, node: NodeId) -> None: ...
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> None: ...
     def after_turn(self, node: NodeId, replica: Any) -> None: ...
 
@@ -80,6 +84,7 @@ class Judge:
 
     def __init__(self, world: World, engine: str) -> None:
         self.replay: Final = Replay()
+        self.effects: Final = self.replay.effects
         self._world: Final = world
         # All decided entries, with the outcomes of their first execution.
         self._order: Final[list[tuple[Entry, Outcome]]] = []
@@ -88,7 +93,7 @@ class Judge:
         self._digests: Final[dict[Index, tuple[NodeId, bytes]]] = {}
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
         self._engine_judge: Final = ENGINE_JUDGES.get(engine, GenericJudge)(world)
-        # Called with the node after each of its turns, if the trace is kept.
+        # Called with the node after each of its turns.
         self.on_turn: Final[list[Callable[[NodeId], None]]] = []
         self._log_recorder: Final = LogRecorder(world.trace) if world.trace.is_kept else None
 
@@ -100,6 +105,7 @@ class Judge:
         others = {
             "promises in messages": self._engine_judge,
             "equal execution on all nodes": self,
+            "effects of calls": self.effects,
             "answers to clients": self._world.workload,
         }
         return {**engine, **others}
@@ -137,6 +143,10 @@ class Judge:
         """Forget the memory of a crashed process."""
         self._seen.pop(node, None)
         self._engine_judge.died(node)
+
+    def forget_promises(self, node: NodeId) -> None:
+        """Forget the messages of a crashed node, since its disk goes back to an older copy."""
+        self._engine_judge.forget_promises(node)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> None:
         """Check a frame that a node sends."""
@@ -191,8 +201,8 @@ class Judge:
             return
         if self._log_recorder is not None:
             self._log_recorder.observe(node, group.engine)
-            for observe in self.on_turn:
-                observe(node)
+        for observe in self.on_turn:
+            observe(node)
         host = world.members[node].host
         if world.damage_limits.check_recovered(node, host.groups.values() if host is not None else [group]):
             world.counts["damage repaired"] += 1

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.consensus.multipaxos import leader_lease
-from ostraka.consensus.multipaxos.invariants import Invariants
+from ostraka.consensus.multipaxos.invariants import Invariants, OnePromiseOfALife
 from ostraka.consensus.multipaxos.messages import (
     NONE,
     Accept,
@@ -76,6 +76,13 @@ class MultiPaxosJudge:
 
     def died(self, node: NodeId) -> None:
         """Do nothing: promises in messages remain valid after a crash."""
+
+    def forget_promises(self, node: NodeId) -> None:
+        for known in (self._promised, self._accepted, self._used):
+            known.pop(node, None)
+        for invariant in self.invariants:
+            if isinstance(invariant, OnePromiseOfALife):
+                invariant.kept.pop(node, None)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         message = decode_message(frame, _decode)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.consensus.pbft.certificates import Kind, digest_of, no_op
-from ostraka.consensus.pbft.invariants import Invariants
+from ostraka.consensus.pbft.invariants import Invariants, OneWord
 from ostraka.consensus.pbft.messages import (
     Checkpoint,
     Commit,
@@ -52,6 +52,14 @@ class PbftJudge:
 
     def died(self, node: NodeId) -> None:
         """Do nothing: messages remain binding after a crash."""
+
+    def forget_promises(self, node: NodeId) -> None:
+        self._requested_views.pop(node, None)
+        for key in [key for key in self._digests if key[0] == node]:
+            del self._digests[key]
+        for invariant in self.invariants:
+            if isinstance(invariant, OneWord):
+                invariant.said = {key: digest for key, digest in invariant.said.items() if key[0] != node}
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         message = decode_message(frame, _decode)

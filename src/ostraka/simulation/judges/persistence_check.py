@@ -54,6 +54,13 @@ class PersistenceCheck:
             self.commit[node] = max(self.commit.get(node, 0), message.commit)
         return message
 
+    def forget(self, node: NodeId) -> None:
+        """Forget the promises of a node."""
+        self.term.pop(node, None)
+        self.match.pop(node, None)
+        for key in [key for key in self.vote if key[0] == node]:
+            del self.vote[key]
+
     def after_turn(self, node: NodeId, replica: Any) -> None:
         """Forget reported entries beyond the end of the log. A later leader may have truncated them."""
         self._truncate(node, replica.log.last.index)

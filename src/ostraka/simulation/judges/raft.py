@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.consensus.raft import leader_lease
-from ostraka.consensus.raft.invariants import Invariants
+from ostraka.consensus.raft.invariants import CommittedIsDurable, Invariants
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import ReadAnswer
 from ostraka.consensus.raft.replica import Replica
@@ -35,6 +35,12 @@ class RaftJudge:
 
     def died(self, node: NodeId) -> None:
         self._last.pop(node, None)
+
+    def forget_promises(self, node: NodeId) -> None:
+        self._persistence.forget(node)
+        for invariant in self.invariants:
+            if isinstance(invariant, CommittedIsDurable):
+                invariant.decided.pop(node, None)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         message = self._persistence.sent(node, to, frame)

@@ -21,6 +21,7 @@ from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry, Request, unpack
 from ostraka.simulation.faults.upgrades import NEXT_VERSION_COMMAND
 from ostraka.simulation.judges.auth_model import AuthModel
+from ostraka.simulation.judges.effects import Effects
 from ostraka.simulation.judges.reference import Reference, plain
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ class Replay:
     """Executes each decided entry once on the reference model, and compares the results."""
 
     def __init__(self) -> None:
+        self.effects: Final = Effects()
         # The reply to each executed request, by session and number.
         self.executed: Final[dict[tuple[int, int], bytes]] = {}
         self.own_machine: OwnMachine | None = None  # The user's own state machine, if the workload has one.
@@ -160,6 +162,7 @@ class Replay:
 
     def _execute(self, request: Request, reply: bytes) -> None:
         """Check that the reply to a request is that of the reference model."""
+        self.effects.took_effect(request, f"in entry {len(self._after)}")
         if request.number:
             self.executed[request.client, request.number] = reply
         if self.own_machine is not None and self.own_machine.knows(request.payload):

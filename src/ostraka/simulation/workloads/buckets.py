@@ -30,7 +30,9 @@ from ostraka.model.requests import Request
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.simulation.faults.fault_plan import COMMON_FAULTS
+from ostraka.simulation.faults.data_loss import OlderDisks
+from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, PlannedFault, draw_faults
+from ostraka.simulation.faults.faults import Fault, MemberChanges
 from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.judges.buckets import differences
 from ostraka.simulation.tools.trace import node_name
@@ -41,8 +43,6 @@ if TYPE_CHECKING:
 
 CONVERGENCE_TIMEOUT: Final[Duration] = 30 * SECOND
 """The time in which all replicas must become equal after the faults."""
-MIN_FAULT_DURATION: Final[Duration] = 8 * SECOND
-"""The members notice changes of the ring once a second, so shorter runs would see few."""
 BUCKET_FAULTS: Final = tuple([each for each in COMMON_FAULTS if each is not Upgrades])
 """The faults that each run may draw. Older versions have no buckets."""
 START_TIME_OF_DAY: Final = 1_800_000_000 * SECOND  # The time of day at the start of the run.
@@ -69,20 +69,26 @@ class Memory:
 
 
 class BucketClients(RecordedWorkload):
-    """Clients of three buckets. Half of them have sessions."""
+    """Clients of three buckets. Half of them have sessions. Implements `registers.StagedWorkload`."""
+
+    min_fault_duration = 8 * SECOND  # The members notice changes of the ring once a second.
 
     def __init__(self, world: World, dice: Dice) -> None:
         if world.consensus.signs:
             raise ConfigurationError("PBFT does not run this workload; use raft or multipaxos")
         super().__init__(world, dice)
+        self.types = TYPES
         self._memories: Final[dict[int, Memory]] = {}
         self._client = 0  # The client whose next operation is chosen.
-        self._replicas: Final = min(3, len(world.nodes))
-        write = 1 + roll(dice, min(2, self._replicas))
-        self._quorums: Final = (1 + roll(dice, min(2, self._replicas)), write, 1 + roll(dice, write))
+        self.replicas = min(3, len(world.nodes))
+        write = 1 + roll(dice, min(2, self.replicas))
+        self._quorums: Final = (1 + roll(dice, min(2, self.replicas)), write, 1 + roll(dice, write))
         self._changes: Final[list[tuple[Call, Change]]] = []  # Changes that no coordinator has made yet, for the trace.
         self._traced: Final[set[Count]] = set()  # The numbers of the tasks that were checked for changes.
         self._skews: Final[dict[NodeId, Duration]] = defaultdict(self._draw_skew)
+
+    def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
+        return draw_faults(self._world.dice, BUCKET_FAULTS)
 
     def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets:
         """Start the buckets of a node, before its host starts."""
@@ -96,8 +102,20 @@ class BucketClients(RecordedWorkload):
 
     def begin(self) -> None:
         super().begin()
-        self._world.judge.on_turn.append(self._trace_changes)
+        if self._world.trace.is_kept:
+            self._world.judge.on_turn.append(self._trace_changes)
         self._create_buckets()
+
+    def set_up(self) -> None:
+        """Wait for the buckets, and plan the loss of disks that their quorums tolerate."""
+        world = self._world
+        world.wait_until(self.is_ready, "nodes have opened the buckets")
+        may_lose_disk = self._quorums[2] > 1 and len(world.nodes) > 2
+        victim = [world.nodes[roll(self._dice, len(world.nodes))]] if may_lose_disk else []
+        if any(type(fault) in (*STORAGE_FAULTS, OlderDisks) for fault in world.faults):
+            world.damage_limits.only = victim
+        elif victim and not any(isinstance(fault, MemberChanges) for fault in world.faults):
+            self._lose_disk(victim[0])
 
     def _create_buckets(self) -> None:
         """Let any node create the buckets, again and again until all exist."""
@@ -108,16 +126,16 @@ class BucketClients(RecordedWorkload):
 
     def is_ready(self) -> bool:
         """True if all nodes serve all buckets."""
-        return all(self._number(node, name) is not None for node in self._world.nodes for name in TYPES)
+        return all(self._number(node, name) is not None for node in self._world.nodes for name in self.types)
 
     def _propose_missing(self, node: NodeId) -> None:
         group = self._world.members[node].group
         if group is None:
             return
-        for name, value_type in TYPES.items():
+        for name, value_type in self.types.items():
             if self._number(node, name) is None:
                 voters = group.meta.members.voters
-                command = CreateBucket(name, value_type, self._replicas, *self._quorums, True, voters)
+                command = CreateBucket(name, value_type, self.replicas, *self._quorums, True, voters)
                 group.propose(Request(encode(command)), _ignore)
 
     def _number(self, node: NodeId, name: str) -> int | None:
@@ -131,13 +149,11 @@ class BucketClients(RecordedWorkload):
 
     # Lost disks.
 
-    def lose_disk(self) -> None:
-        """Lose one disk, if durable W is 2. An operator then replaces its member."""
-        if self._quorums[2] > 1 and len(self._world.nodes) > 2:
-            node = self._world.nodes[roll(self._dice, len(self._world.nodes))]
-            when = self._world.now + roll(self._dice, MIN_FAULT_DURATION // 2)
-            self._world.at(when, partial(self._world.destroy, node))
-            self._world.at(when + SECOND, partial(self._replace, node, len(self._world.nodes)))
+    def _lose_disk(self, node: NodeId) -> None:
+        """Lose one disk at some time. An operator then replaces its member."""
+        when = self._world.now + roll(self._dice, self.min_fault_duration // 2)
+        self._world.at(when, partial(self._world.destroy, node))
+        self._world.at(when + SECOND, partial(self._replace, node, len(self._world.nodes)))
 
     def _replace(self, lost: NodeId, size: int) -> None:
         """Remove the member from the ring, then from the cluster, and add another one. Try again every second."""
@@ -190,7 +206,7 @@ class BucketClients(RecordedWorkload):
         assert isinstance(found, Found)
         if memory.session is not None:
             memory.session = found.session
-        if TYPES[_bucket_of(key)] is not ValueType.ADD_WINS_SET:
+        if TYPES[bucket_of(key)] is not ValueType.ADD_WINS_SET:
             return found.value or 0
         elements = tuple(sorted(map(int, found.value or ())))
         memory.read = key, elements, found.seen
@@ -213,7 +229,7 @@ class BucketClients(RecordedWorkload):
         except StopIteration as done:
             self._answered(call, Type.OK, done.value)
             return
-        number, buckets = self._number(call.node, _bucket_of(request.key.decode())), self._buckets(call.node)
+        number, buckets = self._number(call.node, bucket_of(request.key.decode())), self._buckets(call.node)
         if number is None or buckets is None:
             self._answered(call, Type.FAIL)
             return
@@ -250,13 +266,16 @@ class BucketClients(RecordedWorkload):
     def verdict(self) -> None:
         """Wait until all replicas are equal, read all keys at all nodes, and check the history."""
         world = self._world
-        world.wait_until(self._are_equal, "replicas are equal", timeout=CONVERGENCE_TIMEOUT)
+        self.wait_until_equal()
         for node in world.nodes:
             for key in KEYS:
                 program: Any = self._read(key, Memory(None))
                 self._begin(Call(self._new_client(), node, "final", key, program))
         world.wait_until(lambda: not self.under_way(), "reads were answered")
         super().verdict()
+
+    def wait_until_equal(self) -> None:
+        self._world.wait_until(self._are_equal, "replicas are equal", timeout=CONVERGENCE_TIMEOUT)
 
     def _are_equal(self) -> bool:
         """True if the ring has settled, and all owners of each partition have the same rows."""
@@ -271,9 +290,9 @@ class BucketClients(RecordedWorkload):
         last = [each for each in history if each.f == "final"]
         assert all(each.type is Type.OK for each in last), f"a last read has failed: {last}"
         sessions = {client for client, memory in self._memories.items() if memory.session is not None}
-        _assert_none(check_sets(_part(history, "carts"), sessions))
-        _assert_none(check_counters(_part(history, "hits")))
-        _assert_none(check_counters(_part(history, "stock"), bounded=True))
+        assert_none(check_sets(operations_of(history, "carts"), sessions))
+        assert_none(check_counters(operations_of(history, "hits")))
+        assert_none(check_counters(operations_of(history, "stock"), bounded=True))
 
 
 def _is_settled(buckets: Buckets) -> bool:
@@ -281,17 +300,17 @@ def _is_settled(buckets: Buckets) -> bool:
     return ring is not None and not ring.before
 
 
-def _bucket_of(key: str) -> str:
+def bucket_of(key: str) -> str:
     return key.partition(" ")[0]
 
 
-def _part(history: Sequence[Operation], bucket: str) -> list[Operation]:
-    """The operations of one bucket."""
+def operations_of(history: Sequence[Operation], *buckets: str) -> list[Operation]:
+    """The operations of these buckets."""
     keys: list[tuple[Any, Operation]] = [(each.argument, each) for each in history]
-    return [each for key, each in keys if _bucket_of(key if isinstance(key, str) else key[0]) == bucket]
+    return [each for key, each in keys if bucket_of(key if isinstance(key, str) else key[0]) in buckets]
 
 
-def _assert_none(failures: Iterable[Failure]) -> None:
+def assert_none(failures: Iterable[Failure]) -> None:
     for failure in failures:
         raise AssertionError(str(failure))
 

@@ -162,7 +162,7 @@ class RecordedWorkload:
             call.writes = True
             request = Request(commands.encode(command))
             self._world.trace.proposed(call.trace_id, request)
-            group.propose(request, partial(self._executed, call))
+            self._world.judge.effects.propose(group, request, partial(self._executed, call))
 
     def _begin_read(self, call: Call, command: commands.Command) -> None:
         """Let the call wait until the node's state is recent enough. By default, the reads are linearizable."""

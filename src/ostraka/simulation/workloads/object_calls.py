@@ -96,7 +96,6 @@ class ObjectCalls:
         self._queues: Final[dict[NodeId, CallQueue]] = {}
         self._open: Final[dict[NodeId, dict[SimulatedCall, None]]] = defaultdict(dict)
         self._sent: Final[dict[tuple[int, int], list[Call]]] = {}  # The calls of each request, by session and number.
-        self._refused: Final[list[SimulatedCall]] = []
         self._called = 0
         self._known = 0  # The highest position of an answered call.
         self._is_over = False
@@ -136,9 +135,7 @@ class ObjectCalls:
         """Do nothing: `_decided` checks the calls."""
 
     def verdict(self) -> None:
-        """Check that refused calls were not executed, and that all nodes have the same object."""
-        for call in self._refused:
-            assert not call.positions, f"{call} was refused, but executed"
+        """Check that all nodes have the same object."""
         expected = self._definition.snapshot(self._reference.objects[self._definition.name].value)
         for node in self._world.nodes:
             group = self._world.members[node].group
@@ -179,6 +176,7 @@ class ObjectCalls:
         call = SimulatedCall(text, node, self._known, self._answered)
         call.trace_id = self._world.trace.called(f"client {client}", node, text)
         self._open[node][call] = None
+        self._world.judge.effects.began(call)
         self._world.members[node].post(partial(self._call, self._queues[node], call, name, tuple(arguments)))
 
     def _draw_call(self) -> tuple[Any, ...]:
@@ -195,7 +193,7 @@ class ObjectCalls:
         (queue.read if method.reads else queue.call)((self._definition, method, encoded, call))
 
     def _decided(self, request: Request, calls: commands.Calls, payload: bytes) -> None:
-        """Execute newly decided calls again. Check that each call is executed once, with the same result."""
+        """Execute newly decided calls again. Check that each call has the same result."""
         expected = decode_replies(self._reference.execute(calls.payload))
         found = decode_replies(payload)
         sent = self._sent[request.client, request.number]
@@ -204,7 +202,8 @@ class ObjectCalls:
             definition, method, encoded, promise = sent[place]
             call = cast(SimulatedCall, promise)
             self._position += 1
-            assert bytes(executed) == encoded and not call.positions, f"{call} was executed twice"
+            assert bytes(executed) == encoded, f"{call} was executed with other arguments"
+            self._world.judge.effects.took_effect(call, f"as call {self._position}")
             assert self._position > call.known, f"{call} was executed before a call that was answered earlier"
             call.positions.append(self._position)
             self._world.trace.took_effect(call.trace_id)
@@ -229,8 +228,7 @@ class ObjectCalls:
         if isinstance(error, NotExecuted | OutcomeUnknown) and not call.positions:
             self._world.trace.answered(call.trace_id, type(error).__name__, None)
             counts[f"answered {type(error).__name__}"] += 1
-            if isinstance(error, NotExecuted):
-                self._refused.append(call)
+            self._world.judge.effects.failed(call, error)
             return
         if not isinstance(error, OutcomeUnknown):
             position = call.positions[0] if call.positions else self._read_position(call)

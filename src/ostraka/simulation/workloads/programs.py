@@ -53,6 +53,7 @@ class ClientPort:
             state_size=lambda: 0,
         )
         self._member.keyspaces = world.members[node].keyspaces
+        self._member.buckets = world.members[node].buckets
         self._router: Final = router_of(self._member)
         LeaseExpiry(host, group, 200 * MILLISECOND).start()
         self._tick()
@@ -186,6 +187,15 @@ class Programs:
 
     # Processes.
 
+    def running(self) -> list[ClientProcess]:
+        """The processes of all programs."""
+        return [process for number, process in self._running.items() if number]
+
+    def abandon(self) -> None:
+        """End the processes that a failed run has left."""
+        for process in list(self._running.values()):
+            process.abandon()
+
     def _start(self, number: int) -> None:
         """Start a process. Number 0 asks each member after the faults, to find out if it serves clients."""
         if self._over or number in self._running:
@@ -212,7 +222,7 @@ class Programs:
             for node in list(self.world.nodes) if self.world.faults_ended else ():
                 async with AsyncClient([f"n{node}:2379"], timeout=0.5) as client:
                     try:
-                        await client.get("probe")
+                        await client.get("probe", consistency="linearizable")  # Learners answer it, too.
                         self.served[node] = self.served.get(node, 0) + 1
                     except OstrakaError:
                         continue

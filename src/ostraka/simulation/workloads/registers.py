@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from ostraka.checkers.history import Operation, Type
 from ostraka.checkers.linearizability import check
@@ -18,11 +18,14 @@ from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, Dice, Duration, Epoch, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
+from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
+    from ostraka.simulation.faults.fault_plan import PlannedFault
+    from ostraka.simulation.faults.faults import Fault
 
 ANSWER_TIMEOUTS: Final = (50, 200, 700)
 """Milliseconds after which a client stops waiting for an answer. Each run draws one value for all clients."""
@@ -124,6 +127,22 @@ class Workload(Protocol):
         """Check the answers of the whole run. Raises AssertionError."""
 
 
+@runtime_checkable
+class StagedWorkload(Protocol):
+    """A workload that creates buckets or keyspaces first. This needs a working cluster, so the faults begin later."""
+
+    min_fault_duration: Duration
+
+    def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
+        """Draw the faults of the run. `tolerated`: the kinds from which other workloads draw."""
+
+    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
+        """Open the buckets of a node that starts. None: the run has no buckets."""
+
+    def set_up(self) -> None:
+        """Run the cluster until all is created."""
+
+
 class Registers:
     """The workload of puts and gets. Clients use any node. Implements `Workload`."""
 
@@ -138,7 +157,6 @@ class Registers:
         self._size: Final = size  # Maximum size of a value in bytes.
         self._pause: Final = pause
         self._open: Final[dict[NodeId, list[Attempt]]] = defaultdict(list)
-        self._refused: Final[set[bytes]] = set()
         self._answer_timeout: Final[Duration] = ANSWER_TIMEOUTS[roll(dice, 3)] * MILLISECOND
         self._called = 0  # Count of operations.
         self._over = False
@@ -224,12 +242,12 @@ class Registers:
         session = operation.client.session if operation.number else 0
         request = Request(commands.encode(command), session, operation.number, max(operation.number - 1, 0))
         self._world.trace.proposed(attempt.call, request)
-        group.propose(request, partial(self._executed, attempt))
+        self._world.judge.effects.propose(group, request, partial(self._executed, attempt))
 
     # Answers.
 
     def _executed(self, attempt: Attempt, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Check that the answer to a put agrees with the log: it was executed once, or refused and never executed."""
+        """Check that the answer to a put agrees with the log."""
         assert (reply is None) != (error is None), (
             f"{attempt}: got {reply!r} and {error!r}, but exactly one must be None"
         )
@@ -249,10 +267,6 @@ class Registers:
                     f"{attempt}: answered with revision {done.revision}, but executed in {revision}"
                 )
                 self.served[attempt.node] = self.served.get(attempt.node, 0) + 1
-        elif isinstance(error, NotExecuted) and operation.value is not None and not operation.number:
-            revision = self.executed.get(operation.value)
-            assert revision is None, f"{attempt}: refused with {error!r}, but executed in {revision}"
-            self._refused.add(operation.value)
         self._answer(attempt, error)
 
     def _read_index_ready(self, attempt: Attempt, error: OstrakaError | None) -> None:
@@ -315,12 +329,11 @@ class Registers:
     # Methods that the judge and the world call.
 
     def applied(self, outcome: Outcome) -> None:
-        """Record the puts of a newly decided entry. Check that none of them was executed or refused before."""
+        """Record the puts of a newly decided entry. Check that none of them was executed before."""
         for change in outcome.changes:
             value, revision = change.new.value, change.revision
             before = self.executed.get(value)
             assert before is None, f"{value!r} was executed in revision {before}, and again in {revision}"
-            assert value not in self._refused, f"{value!r} was refused, and then executed in revision {revision}"
             self.executed[value] = revision
 
     def verdict(self) -> None:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.database import commands
-from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
+from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.model.ids import Dice, Duration, Instant, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
@@ -47,7 +47,6 @@ class Transactions(Registers):
         super().__init__(world, dice, clients, len(KEYS), 1, pause)
         self._known_revision = 1
         self._numbers = 0  # Count of requests without a session. Only the judge uses their numbers.
-        self._refused_requests: Final[list[tuple[int, int]]] = []  # Refused requests, by session and number.
 
     # Operations.
 
@@ -143,7 +142,7 @@ class Transactions(Registers):
                 self._encoded(attempt, operation.command), operation.client.session, operation.number, acked
             )
             self._world.trace.proposed(attempt.call, request)
-            group.propose(request, partial(self._executed, attempt))
+            self._world.judge.effects.propose(group, request, partial(self._executed, attempt))
         elif operation.serializable:
             self._query(attempt, operation.command)
             self._answer(attempt, None)
@@ -169,8 +168,6 @@ class Transactions(Registers):
                 executed = self._world.judge.replay.executed.get(name)
                 assert executed == reply, f"{attempt}: answered {reply!r}, but the result was {executed!r}"
                 self._served(attempt, operation, done)
-        elif isinstance(error, NotExecuted) and not operation.client.session:
-            self._refused_requests.append(name)
         self._answer(attempt, error)
 
     def _group(self, attempt: Attempt) -> Group:
@@ -233,7 +230,4 @@ class Transactions(Registers):
         """Do nothing: the judge has already checked the entry."""
 
     def verdict(self) -> None:
-        """Check that refused requests were not executed."""
-        executed = self._world.judge.replay.executed
-        for name in self._refused_requests:
-            assert name not in executed, f"request {name} was refused, but executed"
+        """Do nothing: each answer was checked when it arrived."""

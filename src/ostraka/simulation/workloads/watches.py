@@ -8,6 +8,7 @@ watch then continues after the last revision that it has received.
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -65,6 +66,12 @@ class WatchCall:
     def fail(self, code: int, message: str, trailers: Any = ()) -> None:
         self.over = True
         self._counts[f"a stream ended: {message}"] += 1
+
+    def attempt(self, callback: Callable[..., object], *arguments: object) -> None:
+        callback(*arguments)  # An error fails the run.
+
+    def guarded(self, callback: Callable[..., object]) -> Callable[..., object]:
+        return callback
 
     def pause(self) -> None:
         self._paused = True
@@ -238,7 +245,7 @@ class Watches:
             assert group is not None, "called in a turn of its process"
             request = requests.Request(commands.encode(command))
             self._world.trace.proposed(self._open[node][write], request)
-            group.propose(request, answered)
+            self._world.judge.effects.propose(group, request, answered)
 
         self._world.members[node].post(send)
 

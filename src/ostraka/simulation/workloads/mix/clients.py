@@ -1,0 +1,156 @@
+"""The programs of the mix. Each seed draws its features, the weights of their calls, and its faults.
+
+Follows:  swarm testing, as in `faults.fault_plan`. A run with few kinds of calls reaches states that a run with all of
+          them would hardly reach.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from ostraka.checkers.history import operations
+from ostraka.client import AsyncClient
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.model.machine import Outcome
+from ostraka.node.buckets import Buckets
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.simulation.cluster.client_process import ClientProcess
+from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
+from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.faults.upgrades import Upgrades
+from ostraka.simulation.judges.keyspaces import DEFAULT, KeyspaceJudge
+from ostraka.simulation.workloads.mix.buckets import BucketCalls
+from ostraka.simulation.workloads.mix.caller import Action, Caller, pick
+from ostraka.simulation.workloads.mix.keyspaces import KeyspaceCalls, ShardedCalls
+from ostraka.simulation.workloads.programs import Programs
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+
+MAX_CALLS_PER_CALLER: Final = 30
+RETRY_PAUSE: Final = 0.05  # Seconds between two attempts of a call that must succeed.
+
+
+class Mix(Programs):
+    """Programs that use a random mix of all features. Implements `registers.StagedWorkload`."""
+
+    min_fault_duration = BucketCalls.min_fault_duration  # Ranges move, and rings change, in steps of one second.
+
+    def __init__(self, world: World, dice: Dice) -> None:
+        super().__init__(world, dice)
+        dice = world.dice("mix")
+        features = 1 if world.consensus.signs else 1 + roll(dice, 7)  # PBFT has only the default keyspace.
+        names = ("one", "two")[: pick(dice, (1, 1, 1, 2))] if features & 2 else ()
+        self._judge: Final = KeyspaceJudge(world)
+        self._sharded: Final = [ShardedCalls(world, self._judge, name) for name in names]
+        self._keyspaces: Final = [KeyspaceCalls(world, self._judge, DEFAULT)] * (features & 1) + [*self._sharded]
+        self._buckets: Final = BucketCalls(world, world.dice("buckets")) if features & 4 else None
+        self._actions: Final = [each.draw_actions(dice) for each in self._keyspaces]  # The calls of each feature.
+        if self._buckets is not None:
+            self._actions.append(self._buckets.draw_actions(dice))
+        self._timeout: Final = pick(dice, (0.6, 1.0, 2.0))
+        self._pause: Final = pick(dice, (100, 200, 400))  # Maximum milliseconds between two calls of a program.
+        self._called = 0
+        self._is_calling = False
+        self.processes = min(4 + roll(dice, 4), world.scenario.clients or 7)
+
+    # Before the faults.
+
+    def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
+        """Draw the faults. Most runs have only a few, since features can only meet while the cluster works."""
+        dice = self.world.dice("faults of the mix")
+        one_in = pick(dice, (1, 3, 3, 8))
+        drawn = draw_faults(self.world.dice, [each for each in tolerated if each is not Upgrades])
+        own = draw_faults(self.world.dice, MIX_FAULTS)
+        return [*[each for each in drawn if roll(dice, one_in) == 0], *own]
+
+    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
+        return None if self._buckets is None else self._buckets.open_buckets(node, host, group)
+
+    def begin(self) -> None:
+        self.world.judge.on_turn.append(self._judge.observe)
+        if self._buckets is not None:
+            self._buckets.begin()
+        super().begin()
+
+    def set_up(self) -> None:
+        for keyspace in self._sharded:
+            self._insist(keyspace.create, "keyspaces were created")
+        if self._buckets is not None:
+            self._buckets.set_up()
+        self._is_calling = True
+
+    # During the faults.
+
+    async def program(self, client: AsyncClient, number: int) -> None:
+        """Make some calls: to one member, or to all of them, with retries at the others."""
+        dice, world = self.dice, self.world
+        node = pick(dice, world.nodes) if roll(dice, 2) else 0
+        async with Caller(world, f"program {number}", node, self._timeout) as caller:
+            actions = pick(dice, self._actions)
+            for _ in range(1 + roll(dice, MAX_CALLS_PER_CALLER)):
+                if roll(dice, 2):
+                    await asyncio.sleep(roll(dice, self._pause) / 1000)
+                if roll(dice, 4) == 0:
+                    actions = pick(dice, self._actions)
+                if self._is_calling and not world.faults_ended and world.allows_call(self._called):
+                    self._next_call(caller)
+                    if not world.is_left_out(caller.number):
+                        with suppress(OstrakaError):
+                            await pick(caller.dice, actions)(caller)
+
+    def _next_call(self, caller: Caller) -> None:
+        self._called += 1
+        caller.number, caller.dice = self._called, self.world.dice(f"call {self._called}")
+
+    def applied(self, outcome: Outcome) -> None:
+        self._judge.applied(outcome)
+
+    # After the faults.
+
+    def check(self) -> None:
+        """Check that all features serve their clients again, and that all answers were right."""
+        world = self.world
+        group = world.members[world.nodes[0]].keyspaces
+        assert group is not None, "all nodes are running"
+        present = {each.name: each.number for each in group.known()}
+        for keyspace in self._keyspaces:
+            if keyspace.name == DEFAULT or keyspace.name in present:
+                self._insist(keyspace.watch_all, "watches have all events")
+                for node in sorted({*world.member_churn.members.voters} - world.traitors):
+                    self._insist(keyspace.read_all, "nodes have answered a read", node)
+        world.wait_until(lambda: self._judge.is_complete(present.values()), "transactions have ended")
+        self._judge.verdict()
+        if self._buckets is not None:
+            self._buckets.wait_until_equal()
+            self._insist(self._buckets.read_all, "values were read")
+            self._buckets.judge(operations(self._buckets.history))
+            self._insist(self._buckets.take_all, "bounded counters could be emptied")
+
+    def _insist(self, action: Action, what: str, node: NodeId = 0) -> None:
+        """Repeat a call in a process without faults, until it succeeds. `what`: for `World.wait_until`."""
+        world = self.world
+        ended: list[BaseException | None] = []
+
+        async def repeat() -> None:
+            async with Caller(world, "operator", node, 2.0) as caller:
+                while True:
+                    self._next_call(caller)
+                    try:
+                        return await action(caller)
+                    except OstrakaError:
+                        await asyncio.sleep(RETRY_PAUSE)
+
+        process = ClientProcess(world, world.dice(f"operator {self._called}"), self._ports.get)
+        process.start(repeat(), ended.append)
+        try:
+            world.wait_until(lambda: bool(ended), what)
+        finally:
+            process.abandon()
+        if ended[0] is not None:
+            raise ended[0]

@@ -1,0 +1,305 @@
+"""The calls of the mix to the default keyspace and to sharded ones. `judges.keyspaces` checks their answers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from ostraka.api import etcd
+from ostraka.checkers import watch
+from ostraka.client import AsyncTransaction, AsyncWatch, Bookmark, Delete, Event, Get, KeyValue, ModRevision, Put, Txn
+from ostraka.client.kv import AsyncKV
+from ostraka.errors import EventsLost, NotExecuted, OstrakaError
+from ostraka.model.ids import Dice, roll
+from ostraka.simulation.judges.keyspaces import (
+    DEFAULT,
+    PREFIX,
+    KeyspaceCall,
+    KeyspaceJudge,
+    Span,
+    creation_name,
+    deletion_name,
+)
+from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+
+KEYS: Final = tuple(PREFIX + b"%d" % number for number in range(5))
+ALL_KEYS: Final[Span] = (KEYS[0], PREFIX + b"9")
+_SERVICE: Final = "/ostraka.v1.Keyspaces"
+
+
+class KeyspaceCalls:
+    """The calls that all keyspaces have."""
+
+    def __init__(self, world: World, judge: KeyspaceJudge, name: str) -> None:
+        self.name: Final = name
+        self._world: Final = world
+        self._judge: Final = judge
+        self._compactions: Final = judge.compactions.setdefault(name, [])
+        self._revisions: list[int] = [1]  # The revisions of all answers. Calls choose old revisions among them.
+
+    def draw_actions(self, dice: Dice) -> list[Action]:
+        """The calls of a run. Each run has puts."""
+        reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.begin_watch)
+        return [self.put, *draw_weights(dice, (self.put, self.delete, self.txn, self.compact, *reads))]
+
+    @contextmanager
+    def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
+        """Record a call for the judge if it succeeds. Its effect has the call's name, unless `effect` gives another."""
+        call = KeyspaceCall(f"call {caller.number}, {kind}", self.name, caller.node, self._world.now)
+        with caller.calling(kind, f"{details} in {self.name or 'default'}", effect or call.name):
+            yield call
+        call.answered = self._world.now
+        self._judge.calls.append(call)
+        if call.revision:
+            self._revisions.append(call.revision)
+
+    def _old_revision(self, dice: Dice) -> int:
+        """A revision of an earlier answer. Recent ones are more probable."""
+        return self._revisions[-1 - roll(dice, 1 + roll(dice, len(self._revisions)))]
+
+    def _writer(self, caller: Caller) -> AsyncKV:
+        """A client, or a session, which repeats writes with an unknown outcome."""
+        client = caller.client(self.name)
+        return client.session() if self.name == DEFAULT and roll(caller.dice, 2) else client
+
+    # Writes.
+
+    async def put(self, caller: Caller) -> None:
+        key, prev_kv = pick(caller.dice, KEYS), bool(roll(caller.dice, 2))
+        with self._calling(caller, "put", key) as call:
+            done = await self._writer(caller).put(key, call.name, prev_kv=prev_kv)
+            call.revision, call.puts = done.revision, [key]
+            if prev_kv:
+                call.reads[_only(key)] = _pairs([done.previous] if done.previous else [])
+
+    async def delete(self, caller: Caller) -> None:
+        key = pick(caller.dice, KEYS)
+        effect = deletion_name(self.name, key)
+        with self._calling(caller, "delete", key, effect) as call:
+            done = await self._writer(caller).delete(key, prev_kv=True)
+            call.revision, call.reads[_only(key)] = done.revision, _pairs(done.previous)
+            if done.deleted:
+                call.deletions = [_only(key)]
+            else:
+                self._world.judge.effects.failed(effect, NotExecuted("there was no such key"))
+
+    async def txn(self, caller: Caller) -> None:
+        """Read a range, and compare a key. Then put some keys and delete a range, or put only one key."""
+        dice = caller.dice
+        span, compared, old = _any_span(dice), pick(dice, KEYS), self._old_revision(dice)
+        puts, deletions = _any_writes(dice)
+        with self._calling(caller, "txn", (puts, deletions)) as call:
+            reads = Get(*span), Get(compared)
+            writes: list[Put | Delete] = [Put(key, call.name) for key in puts]
+            writes += [Delete(*each) for each in deletions]
+            txn = Txn().when(ModRevision(compared) < old).then(*reads, *writes).otherwise(*reads, writes[0])
+            done: Any = await self._writer(caller).commit(txn)
+            found, compared_found = (_pairs(each.kvs) for each in done.responses[:2])
+            call.revision, call.reads = done.revision, {span: found, _only(compared): compared_found}
+            call.puts, call.deletions = (puts, deletions) if done.succeeded else (puts[:1], [])
+        assert done.succeeded == all(each.mod_revision < old for each in compared_found), (
+            f"{call} has compared {compared_found} with revision {old}, with the result {done.succeeded}"
+        )
+
+    async def compact(self, caller: Caller) -> None:
+        revision = self._old_revision(caller.dice)
+        self._compactions.append(revision)
+        try:
+            with caller.calling("compact", f"{revision} in {self.name or 'default'}"):
+                await caller.client(self.name).compact(revision)
+        except NotExecuted:
+            self._compactions.remove(revision)
+            raise
+
+    # Reads.
+
+    async def read(self, caller: Caller) -> None:
+        await self._read(caller, "read", _any_span(caller.dice), {})
+
+    async def read_serializable(self, caller: Caller) -> None:
+        await self._read(caller, "serializable read", _any_span(caller.dice), {"serializable": True})
+
+    async def read_at_level(self, caller: Caller) -> None:
+        level: Any = pick(caller.dice, ({"consistency": "eventual"}, {"consistency": "bounded", "max_staleness": 0.1}))
+        await self._read(caller, f"{level['consistency']} read", _any_span(caller.dice), level)
+
+    async def read_old(self, caller: Caller) -> None:
+        await self._read(caller, "old read", _any_span(caller.dice), {"revision": self._old_revision(caller.dice)})
+
+    async def read_all(self, caller: Caller) -> None:
+        await self._read(caller, "last read", ALL_KEYS, {})
+
+    async def _read(self, caller: Caller, kind: str, span: Span, options: dict[str, Any]) -> None:
+        with self._calling(caller, kind, (span, options)) as call:
+            found = await caller.client(self.name).range(*_as_arguments(span), **options)
+            call.revision, call.reads[span] = found.revision, _pairs(found.kvs)
+            call.old_revision = options.get("revision", 0)
+            call.is_linearizable = kind in ("read", "last read")
+            call.may_go_back = kind == "eventual read"
+
+    # Watches.
+
+    async def begin_watch(self, caller: Caller) -> None:
+        """Create a watch, from an old revision or from now on. It is read until the caller ends."""
+        dice = caller.dice
+        start = self._old_revision(dice) if roll(dice, 3) else 0
+        span, puts = _any_span(dice) if roll(dice, 2) else ALL_KEYS, bool(roll(dice, 8))
+        request = watch.Request(*span, start, puts=puts, prev_kv=bool(roll(dice, 3)))
+        caller.in_background(self._receive(*await self._create_watch(caller, request)))
+        await asyncio.sleep(0)  # Cancelling a task before its first step would leave its work unawaited.
+
+    async def watch_all(self, caller: Caller) -> None:
+        """Put a key, and then watch the whole history up to this put."""
+        await self.put(caller)
+        last = self._revisions[-1]
+        start = max([1, *[each for each in self._compactions if each <= last]])
+        events, record = await self._create_watch(caller, watch.Request(*ALL_KEYS, start, prev_kv=True))
+        await self._receive(events, record, last)
+
+    async def _create_watch(self, caller: Caller, request: watch.Request) -> tuple[AsyncWatch[Any], watch.Watch]:
+        with self._calling(caller, "watch", request) as call:
+            call.is_linearizable, call.watch = False, watch.Watch(request, [])
+            options: dict[str, Any] = {
+                "start_revision": request.start,
+                "prev_kv": request.prev_kv,
+                "puts": request.puts,
+            }
+            events = caller.client(self.name).watch(request.key, request.range_end, bookmarks=True, **options)
+            caller.push_async_callback(events.close)
+            return await events, call.watch
+
+    async def _receive(self, events: AsyncWatch[Any], record: watch.Watch, last: int = 0) -> None:
+        """Record the responses of a watch, until it ends, or has reached the revision `last`."""
+        try:
+            async for first in events:
+                items = [first, *iter(events.pop, None)]  # The client has taken all of them from one response.
+                if not isinstance(first, Bookmark):
+                    self._world.counts["an event received"] += len(items)
+                    in_order = sorted(map(_event, items), key=lambda each: (each.revision, each.key))
+                    assert [each.revision for each in items] == [each.revision for each in in_order], (
+                        f"a watch got the events {items} in this order"
+                    )
+                    record.responses.append(watch.Response(events.revision, tuple(in_order)))
+                    await events.request_progress()
+                elif record.request.start:
+                    record.responses.append(watch.Response(first.revision))
+                if events.revision >= last > 0:
+                    return
+        except EventsLost as lost:
+            self._world.counts["a watch that was compacted"] += 1
+            if record.request.start:
+                record.responses.append(watch.Response(0, canceled=True, compact_revision=lost.last + 1))
+        except OstrakaError as error:
+            self._world.counts[f"a watch that ended: {type(error).__name__}"] += 1
+
+
+class ShardedCalls(KeyspaceCalls):
+    """The calls to a sharded keyspace. It also has interactive transactions, and calls of an operator."""
+
+    def draw_actions(self, dice: Dice) -> list[Action]:
+        own = draw_weights(dice, (self.transact, self.transact_blindly, self.change_ranges))
+        return [*super().draw_actions(dice), *own, *[self.create_again] * (roll(dice, 3) == 0)]
+
+    async def transact(self, caller: Caller) -> None:
+        await self._transact(caller, "transaction", [_any_span(caller.dice) for _ in range(1 + roll(caller.dice, 2))])
+
+    async def transact_blindly(self, caller: Caller) -> None:
+        await self._transact(caller, "transaction without reads", [])
+
+    async def _transact(self, caller: Caller, kind: str, spans: list[Span]) -> None:
+        """Run an interactive transaction: once, or again after each conflict."""
+        puts, deletions = _any_writes(caller.dice)
+        client = caller.client(self.name)
+
+        async def run(transaction: AsyncTransaction) -> AsyncTransaction:
+            call.reads = {span: _pairs((await transaction.range(*_as_arguments(span))).kvs) for span in spans}
+            for span in call.deletions:
+                await transaction.delete(*span)
+            for key in call.puts:
+                await transaction.put(key, call.name)
+            return transaction
+
+        with self._calling(caller, kind, (spans, puts, deletions)) as call:
+            call.puts, call.deletions = puts, deletions if spans else []
+            if roll(caller.dice, 2):
+                call.revision = (await client.transactional(run)()).revision
+            else:
+                async with client.transaction() as transaction:
+                    await run(transaction)
+                call.revision = transaction.revision
+
+    # The operator.
+
+    async def create(self, caller: Caller) -> None:
+        splits = sorted({pick(caller.dice, KEYS) for _ in range(roll(caller.dice, 4))})
+        groups = pick(caller.dice, (1, 2, 2, 2, 3))
+        request = etcd.KeyspaceCreateRequest(name=self.name, sharded=True, data_groups=groups, splits=splits)
+        await self._replace(caller, "Create", request)
+
+    async def create_again(self, caller: Caller) -> None:
+        """Delete the keyspace, and create another one with its name. Only some calls do: each ends all other work."""
+        if roll(caller.dice, 3) == 0:
+            with suppress(NotExecuted):
+                await self._replace(caller, "Delete", etcd.KeyspaceDeleteRequest(name=self.name))
+            await self.create(caller)
+
+    async def _replace(self, caller: Caller, method: str, request: Any) -> None:
+        called = self._world.now
+        with caller.calling(f"{method.lower()} keyspace", self.name, creation_name(self.name, method == "Delete")):
+            await caller.client().call(f"{_SERVICE}/{method}", request)
+        self._judge.replaced(self.name, called)
+
+    async def change_ranges(self, caller: Caller) -> None:
+        """Split, merge or move any range."""
+        client, dice, name = caller.client(), caller.dice, self.name
+        known = await client.call(f"{_SERVICE}/Describe", etcd.KeyspaceDescribeRequest(name=name))
+        owned = pick(dice, known.ranges)
+        key, group = owned.key, pick(dice, [each.id for each in known.groups if each.id != owned.group] or [0])
+        method, request = pick(
+            dice,
+            (
+                ("Split", etcd.KeyspaceSplitRequest(name=name, key=pick(dice, KEYS))),
+                ("Merge", etcd.KeyspaceMergeRequest(name=name, key=key)),
+                *[("Move", etcd.KeyspaceMoveRequest(name=name, key=key, group=group))] * 3,
+            ),
+        )
+        with caller.calling(method.lower(), f"{request.key!r} in {name}"):
+            await client.call(f"{_SERVICE}/{method}", request)
+
+
+def _only(key: bytes) -> Span:
+    return key, key + b"\0"
+
+
+def _as_arguments(span: Span) -> tuple[bytes, bytes | None]:
+    """The key and the end for a read. Reads of single keys have their own path in the server."""
+    return span[0], None if span == _only(span[0]) else span[1]
+
+
+def _any_span(dice: Dice) -> Span:
+    first, last = sorted((pick(dice, KEYS), pick(dice, KEYS)))
+    return first, (first if roll(dice, 2) else last) + b"\0"
+
+
+def _any_writes(dice: Dice) -> tuple[list[bytes], list[Span]]:
+    """One or more keys to put, and perhaps a range without them to delete."""
+    puts, deleted = sorted({pick(dice, KEYS) for _ in range(1 + roll(dice, 3))}), _any_span(dice)
+    return puts, [] if roll(dice, 2) or any(deleted[0] <= key < deleted[1] for key in puts) else [deleted]
+
+
+def _pair(found: KeyValue) -> watch.Pair:
+    return watch.Pair(found.key, found.value, found.create_revision, found.mod_revision, found.version)
+
+
+def _pairs(found: Iterable[KeyValue]) -> list[watch.Pair]:
+    return [*map(_pair, found)]
+
+
+def _event(event: Event) -> watch.Event:
+    previous = None if event.previous is None else _pair(event.previous)
+    return watch.Event(event.revision, event.key, _pair(event.kv) if event.is_put else None, previous)

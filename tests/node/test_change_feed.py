@@ -7,13 +7,14 @@ import random
 
 import pytest
 
-from ostraka.database.commands import DeleteRange, Keyspace, Put
+from ostraka.database.commands import DeleteRange, Keyspace, Put, Txn
 from ostraka.database.watch import EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watch_index import interval_of
 from ostraka.errors import Refused
 from ostraka.model.ids import SECOND
 from ostraka.node import change_feed
 from ostraka.node.change_feed import ChangeFeed
+from ostraka.sharding import shard
 from ostraka.sharding.commands import BeginMove, Drop, Prepare, Split, TxnId, Write
 from ostraka.sharding.steps import Propose
 from tests.database.dict_table import DictTable
@@ -206,6 +207,19 @@ def test_previous_values_after_a_move_come_from_the_new_owner(key, start, to):
     watch = WatchOfAll(local.clock, local.groups, last)
     watch.watchers.turn()
     assert [(old.value, new.value) for *_, old, new in watch.events] == [(b"2", b"3")]
+
+
+@pytest.mark.parametrize("kept_bytes", [0, 1 << 20], ids=["from the history", "from memory"])
+def test_a_key_that_is_deleted_and_put_in_one_transaction_has_both_events(kept_bytes, monkeypatch):
+    monkeypatch.setattr(shard, "MAX_ENTRY_PREVIOUS_BYTES", kept_bytes)
+    local = LocalKeyspace()
+    first = local.run(local.gateway.execute(Put(b"z", b"1"))).revision
+    local.advance(SECOND)
+    watch = WatchOfAll(local.clock, local.groups, first + 1)
+    local.run(local.gateway.execute(Txn((), (DeleteRange(b"y", b"\0"), Put(b"z", b"2")))))
+    local.advance(SECOND)
+    watch.watchers.turn()
+    assert [(old and old.value, new and new.value) for *_, old, new in watch.events] == [(b"1", None), (None, b"2")]
 
 
 def test_an_undecided_transaction_delays_no_other_and_a_committed_one_all_later_ones():

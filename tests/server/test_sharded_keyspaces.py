@@ -11,16 +11,16 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, TimedOut
-from ostraka.model.requests import Request
+from ostraka.model.requests import Members, Request
 from ostraka.server.connections import large_requests
 from ostraka.server.services.keyspace_calls import MAX_OPENING_CHECKS, OPENING_CHECK_INTERVAL, port_router
-from ostraka.sharding import reads, shard
+from ostraka.sharding import read_memory, shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerConnection
 from tests.sharding.local_keyspace import LEDGER
 
-from .scripted import OTHER, REQUEST_TIMEOUT
+from .scripted import ME, OTHER, REQUEST_TIMEOUT
 from .sharded import ORDERS, ShardedWorld
 from .users import administer, enable, log_in
 
@@ -138,6 +138,14 @@ def test_other_consistency_levels_are_linearizable(world):
     assert status == Status.INVALID_ARGUMENT and "there is no consistency 'strong'" in text
 
 
+def test_a_learner_serves_only_reads_that_name_a_level(world):
+    world.sharded(PUT, SET)
+    world.group.members = Members((OTHER,), learners=(ME,))
+    assert world.sharded(RANGE, GET) == world.end(RANGE, GET)
+    for level in ("eventual", "linearizable"):
+        assert world.sharded(RANGE, GET, **{"ostraka-consistency": level}).kvs[0].value == b"v"
+
+
 def test_limits_and_full_disks_are_those_of_the_default_keyspace():
     world = ShardedWorld(max_request_bytes=100, max_txn_ops=2)
     large = etcd.PutRequest(key=b"k", value=b"v" * 100)
@@ -168,7 +176,7 @@ def test_the_quota_includes_the_data_of_keyspaces(world):
     ],
 )
 def test_an_error_says_whether_the_request_may_have_been_executed(world, error, status, text):
-    def run(work, done):
+    def run(work, done, abort):
         work.close()
         done(None, error)
 
@@ -178,7 +186,7 @@ def test_an_error_says_whether_the_request_may_have_been_executed(world, error, 
 
 
 def test_a_call_ends_after_the_servers_timeout(world):
-    world.open["orders"].run = lambda work, done: work.close()
+    world.open["orders"].run = lambda work, done, abort: work.close()
     outcomes = world.call(PUT, SET, **ORDERS)
     assert not outcomes
     world.member.expire_calls(REQUEST_TIMEOUT * 2)
@@ -204,7 +212,7 @@ def test_a_compaction_removes_the_history_of_all_groups(world):
 
 def test_a_too_large_range_is_refused_with_advice(world, monkeypatch):
     monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1)
-    monkeypatch.setattr(reads, "MAX_VALUE_BYTES", 20)
+    monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 400)
     for key in b"abcde":
         world.sharded(PUT, etcd.PutRequest(key=bytes([key]), value=b"v" * 6))
     query = etcd.RangeRequest(key=b"a", range_end=b"m")

@@ -30,7 +30,7 @@ from ostraka.sharding.commands import (
     TooLate,
     Write,
 )
-from ostraka.sharding.shard import NO_LEASES, with_revision
+from ostraka.sharding.execution import NO_LEASES, with_revision
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 

@@ -369,18 +369,6 @@ def present_rows(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     return b"c" + key, b"d" if range_end == OPEN_END else b"c" + range_end
 
 
-def next_page(table: TableView, key: bytes, range_end: bytes, max_rows: int) -> bytes:
-    """The key at which a range continues after so many present keys; empty if it has no more.
-
-    A large row counts as several.
-    """
-    for row in current_rows(table, key, range_end):
-        if max_rows <= 0:
-            return decode_pair(row).key
-        max_rows -= 1 + len(row) // BYTES_PER_ROW_COST
-    return b""
-
-
 def rows_at_revision(table: TableView, key: bytes, range_end: bytes, revision: int) -> Iterator[bytes]:
     """The rows of the keys in a range at an earlier revision, in the order of keys."""
     last = encode_change_id(revision, 0xFFFFFFFF)

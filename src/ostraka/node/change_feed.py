@@ -14,12 +14,14 @@ Evidence: tests/node/test_change_feed.py.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter, itemgetter
 from typing import Final
 
 from ostraka.database.commands import HistoryPage, Keyspace, KeyValue, Range, ReadHistory
+from ostraka.database.mvcc import UNREAD
 from ostraka.database.watch import memory_size
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Change, Outcome
@@ -125,14 +127,22 @@ class ChangeFeed:
     @staticmethod
     def _merge(pages: Sequence[HistoryPage], upto: Timestamp) -> list[Change]:
         """The changes of all pages up to a revision. After a move, two groups have the same ones."""
-        found = {(each.revision, each.key): each for page in pages for each in page.changes if each.revision <= upto}
+        found: dict[tuple[Timestamp, bytes, int], Change] = {}
+        for page in pages:
+            seen: Counter[tuple[Timestamp, bytes]] = Counter()  # A transaction can delete a key, and put it again.
+            for each in page.changes:
+                if each.revision <= upto:
+                    seen[each.revision, each.key] += 1
+                    found[each.revision, each.key, seen[each.revision, each.key]] = each
         return sorted(found.values(), key=_revision)
 
     def _applied(self, group: GroupId, entry: Entry, outcome: Outcome) -> None:
+        is_incomplete = False
         for change in outcome.changes:
+            is_incomplete |= change.old is UNREAD
             self._waiting.setdefault(change.revision, []).append((group, change))
             self._waiting_bytes += memory_size(change)
-        if self._waiting_bytes > MAX_WAITING_BYTES:
+        if is_incomplete or self._waiting_bytes > MAX_WAITING_BYTES:
             self._forget_waiting()
         if not self._turn_is_due:
             self._turn_is_due = True

@@ -23,6 +23,8 @@ SAMPLE_INTERVAL: Final = 16
 """Number of changes from one sample to the next."""
 MAX_SAMPLES: Final = 4096
 """Maximum number of samples in memory. The oldest ones are dropped."""
+MAX_SAMPLE_BYTES: Final = 1 << 10
+"""Maximum length of a sample. Only the beginning of a longer key is kept, so no split key is longer."""
 ROUNDS_PER_DECISION: Final = 10
 """Number of rounds from one decision to the next, so that the samples show the effect of the last decision."""
 MIN_WRITTEN: Final = 1 << 20
@@ -52,7 +54,7 @@ class Balancer:
             self._changes += 1
             if self._changes % SAMPLE_INTERVAL == 0:
                 value = change.new.value if change.new else b""
-                self._samples.append((change.key, SAMPLE_INTERVAL * (len(change.key) + len(value))))
+                self._samples.append((change.key[:MAX_SAMPLE_BYTES], SAMPLE_INTERVAL * (len(change.key) + len(value))))
 
     def run(self) -> Work[None]:
         """Run one round. Every tenth round proposes a change of the ranges if one is useful."""

@@ -27,6 +27,7 @@ from ostraka.database.commands import (
     Reply,
     Response,
     Txn,
+    TxnDone,
     Unsigned,
 )
 from ostraka.model.ids import Count, GroupId, Index
@@ -225,11 +226,18 @@ class Execute(Command, frozen=True, tag=21):
 
     All keys that it reads and writes are locked. The checks are those of `Prepare`, without the one for changes. Reply:
     `Executed`, or as for `Prepare`. A command that fails locks nothing, and its reply is the `Failure`.
+
+    As a query, it is executed on the local versions without any locks or intents. Answer: its result and the size of
+    that, or a `Failure`, also if it exceeds a limit.
     """
 
     txn: TxnId
     first_start: Timestamp
     command: Put | DeleteRange | Txn
+
+
+class ExecuteWithinLimits(Execute, frozen=True, tag=31):
+    """An `Execute` that fails if it exceeds a limit: see `execution.LIMIT_ERRORS`. Since command version 12."""
 
 
 class Reserve(Command, frozen=True, tag=30):
@@ -370,10 +378,16 @@ class Prepared(Reply, frozen=True, tag=60):
 
 
 class Executed(Reply, frozen=True, tag=61):
-    """The result of an `Execute`, with `UNDECIDED_REVISION` in place of the revision of its changes."""
+    """The result of an `Execute`, with `UNDECIDED_REVISION` in place of the revision of its changes.
+
+    All replicas build and store it. So a large one is `OMITTED`, and the gateway asks its own replica for it.
+    """
 
     index: Index
     response: Response
+
+
+OMITTED: Final = TxnDone(0, False, ())
 
 
 class Reserved(Reply, frozen=True, tag=69):
@@ -563,7 +577,8 @@ _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = Split | Merge | BeginMove | EndMove
 _DecisionCommand = Decide | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
-_DataCommand = Prepare | Execute | Reserve | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
+_LockCommand = Prepare | Execute | ExecuteWithinLimits | Reserve
+_DataCommand = _LockCommand | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _LedgerReply = Outcome | Forgotten | ExecutedBefore | Swept | RangeChanged
 _DataReply = Prepared | Executed | Reserved | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 

@@ -11,6 +11,7 @@ A coordinator has no state that other nodes need. If it crashes, they complete o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -27,15 +28,17 @@ from ostraka.database.commands import (
     Response,
     Txn,
 )
-from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
+from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION, TOO_MANY_REQUESTS
+from ostraka.database.mvcc import OPEN_END
 from ostraka.database.txn import is_read_only
-from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown, Refused, TimedOut
+from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown, Overloaded, Refused, TimedOut
 from ostraka.model.ids import GroupId, Index, NodeId
-from ostraka.sharding import reads
+from ostraka.sharding import overlay, reads
 from ostraka.sharding.balancing import Balancer
 from ostraka.sharding.cleanup import Cleanup, compact
 from ostraka.sharding.commands import (
     ABORTED,
+    OMITTED,
     RESERVER,
     Abort,
     AbortRequest,
@@ -47,6 +50,7 @@ from ostraka.sharding.commands import (
     Execute,
     Executed,
     ExecutedBefore,
+    ExecuteWithinLimits,
     Forgotten,
     KeyRange,
     Merge,
@@ -66,20 +70,31 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
-from ostraka.sharding.evaluation import evaluate
+from ostraka.sharding.evaluation import Evaluation
+from ostraka.sharding.execution import LIMIT_ERRORS, is_plain, with_revision
 from ostraka.sharding.key_queues import KeyQueues
-from ostraka.sharding.locks import range_of
+from ostraka.sharding.locks import is_one_key, merged, range_of
 from ostraka.sharding.moves import Moves
-from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE, READ_CLOCK, fresh_snapshot, read_snapshot, snapshot_since
+from ostraka.sharding.read_memory import ReadMemory, Share
+from ostraka.sharding.reads import (
+    MAX_MOVE_PAUSE,
+    MOVE_PAUSE,
+    RANGE_TOO_LARGE,
+    READ_CLOCK,
+    fresh_snapshot,
+    read_snapshot,
+    snapshot_since,
+)
 from ostraka.sharding.recovery import propose, recover, wait_for_holder
 from ostraka.sharding.routing import owner_of_all, parts_by_owner
-from ostraka.sharding.shard import is_plain, with_revision
+from ostraka.sharding.sorted_keys import SortedKeys
 from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Together, Work
 
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
 
 ABORT_REQUEST_VERSION: Final = 12  # The first command version with `AbortRequest`.
+LIMITS_VERSION: Final = 12  # The first command version with `ExecuteWithinLimits`.
 
 
 class Committed(NamedTuple):
@@ -107,6 +122,7 @@ class Gateway:
         self._life: Final = life
         self._number = 0
         self._queues: Final = KeyQueues()
+        self._memory: Final = ReadMemory()
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self._cleanup: Final = Cleanup(ledger, self.data)
         self._moves: Final = Moves(ledger)
@@ -124,7 +140,7 @@ class Gateway:
 
         With `at`, the read needs no other member, unless this node lags behind.
         """
-        return reads.read(self.ledger, query, at)
+        return self._memory.run(partial(reads.read, self.ledger, query, at))
 
     def complete_snapshot(self) -> Work[Snapshot]:
         """A fresh snapshot, as soon as this node's replicas have all of its versions. A backup needs this."""
@@ -146,7 +162,7 @@ class Gateway:
             while True:
                 group = owner_of_all(snapshot.ranges, command)
                 if group is None or (isinstance(command, Txn) and is_read_only(command)):
-                    reply = yield from self._execute_at_snapshot(command, first_start)
+                    reply = yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start))
                 elif group == self.ledger and isinstance(command, Put) and is_plain(command):
                     txn = self._new_txn(snapshot.timestamp)
                     own = Prepare(txn, first_start, (), (Write(command.key, command.value, 0),))
@@ -156,13 +172,9 @@ class Gateway:
                         return PutDone(written)
                 else:
                     txn = self._new_txn(snapshot.timestamp)
-                    reply = yield from self._lock(txn, first_start, group, Execute(txn, first_start, command))
-                    if isinstance(reply, Executed):
-                        response = reply.response
-                        reply = yield from self._decide(Decide(txn, ((group, reply.index),)), key)
-                        if isinstance(reply, Outcome) and reply.timestamp:
-                            written = reply.timestamp if isinstance(command, Put) else 0
-                            return with_revision(response, reply.timestamp)
+                    reply = yield from self._execute_in(group, Execute(txn, first_start, command), key)
+                    if isinstance(reply, PutDone):
+                        written = reply.revision
                 if isinstance(reply, Response | Failure) and (reply != FUTURE_REVISION or is_fresh):
                     return reply
                 if isinstance(reply, NotMine):
@@ -174,19 +186,49 @@ class Gateway:
             if key:
                 self._queues.leave(key, written)
 
-    def _execute_at_snapshot(self, command: Put | DeleteRange | Txn, first_start: Timestamp) -> Work[Reply]:
+    def _execute_in(self, group: GroupId, execute: Execute, key: bytes) -> Work[Reply]:
+        """Execute a command in the group that owns all its keys. Returns its result, or the reason to try again."""
+        txn, first_start, command = execute.txn, execute.first_start, execute.command
+        if isinstance(command, Put) and is_plain(command):
+            pass  # Its size is that of the request.
+        elif self._version() >= LIMITS_VERSION:
+            execute = ExecuteWithinLimits(txn, first_start, command)
+        elif (yield Ask(group, execute)) in LIMIT_ERRORS:  # The group would not refuse it, and this replica may lag.
+            return (yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start)))
+        reply = yield from self._lock(txn, first_start, group, execute)
+        if not isinstance(reply, Executed):
+            return reply
+        decide = Decide(txn, ((group, reply.index),))
+        if reply.response.revision == OMITTED.revision:
+            return (yield from self._memory.run(partial(self._decide_with_results, execute, decide, key)))
+        return _result(reply.response, (yield from self._decide(decide, key)))
+
+    def _decide_with_results(self, execute: Execute, decide: Decide, key: bytes, share: Share) -> Work[Reply]:
+        """Build the results that a group has omitted, and then commit. The locks keep the keys unchanged until then."""
+        found = yield Ask(decide.prepared[0][0], execute)
+        try:
+            if not isinstance(found, Failure):
+                share.add(found[1])
+        except Overloaded:
+            found = TOO_MANY_REQUESTS
+        if isinstance(found, Failure):
+            yield from self._end(decide.txn, ABORTED, decide.prepared)
+            return found if found in LIMIT_ERRORS or found == TOO_MANY_REQUESTS else Outcome(ABORTED)
+        return _result(found[0], (yield from self._decide(decide, key)))
+
+    def _execute_at_snapshot(
+        self, command: Put | DeleteRange | Txn, first_start: Timestamp, share: Share
+    ) -> Work[Reply]:
         """Execute a command for several groups: see `evaluation`. Returns its result, or the reason to try again."""
         snapshot = yield from fresh_snapshot(self.ledger)
-        response, writes, read = yield from evaluate(self.ledger, snapshot, command)
+        response, writes, read = yield from Evaluation(self.ledger, snapshot, command, share).run()
         if isinstance(response, Failure):
             return response
         if not writes:
             return with_revision(response, snapshot.timestamp)
         txn = self._new_txn(snapshot.timestamp)
         reply = yield from self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, read, writes))
-        if isinstance(reply, Outcome) and reply.timestamp:
-            return with_revision(response, reply.timestamp)
-        return reply
+        return _result(response, reply)
 
     def commit(
         self,
@@ -236,13 +278,13 @@ class Gateway:
     ) -> Work[Committed]:
         """Commit a transaction that began at `read_at`; 0: at the snapshot's timestamp. See `commit`."""
         start = read_at or snapshot.timestamp
-        first_start = first_start or start
+        first_start = min(first_start or start, start)  # The ledger would never forget a request from the future.
         locked = dict.fromkeys(reads)
         values = yield from self._last_writes(snapshot, start, writes, locked)
         if values == COMPACTED:
             return (yield from self._earlier_result(request, start, first_start, TooLate()))
         if isinstance(values, Failure):
-            raise Refused(f"{values.message}: the transaction was not executed")
+            raise Refused(values.message)
         if not values and (read_at or not writes):  # A range that is empty in an old snapshot may have keys by now.
             return Committed(start)  # All that it has read is from one snapshot.
         changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
@@ -303,21 +345,33 @@ class Gateway:
     ) -> Work[dict[bytes, bytes | None] | Failure]:
         """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`."""
         values: dict[bytes, bytes | None] = {}
+        order, ranges = SortedKeys(values), []
         for write in writes:
             if isinstance(write, Write):
                 values[write.key] = write.value
-                continue
-            deleted = range_of(write.key, write.range_end)
-            found = yield from read_snapshot(
-                self.ledger, snapshot, Range(write.key, write.range_end, keys_only=True), start
-            )
+                order.add(write.key)
+            else:
+                ranges.append(range_of(write.key, write.range_end))
+                for key in order.between(*ranges[-1]):
+                    del values[key]
+        if not ranges:
+            return values
+        locked.update(dict.fromkeys(ranges))
+        deleted = yield from self._memory.run(partial(self._keys_in, snapshot, start, ranges))
+        return deleted if isinstance(deleted, Failure) else {**dict.fromkeys(deleted), **values}
+
+    def _keys_in(
+        self, snapshot: Snapshot, at: Timestamp, ranges: Iterable[KeyRange], share: Share
+    ) -> Work[list[bytes] | Failure]:
+        """The keys in ranges that are to be deleted."""
+        keys: list[bytes] = []
+        for start, end in merged(ranges):
+            query = Range(start, end or OPEN_END, keys_only=True)
+            found = yield from read_snapshot(self.ledger, snapshot, query, at, share, overlay.MAX_DELETED_BYTES)
             if isinstance(found, Failure):
-                return found
-            locked[deleted] = None
-            for key in [key for key in values if key >= deleted.start and (not deleted.end or key < deleted.end)]:
-                values[key] = None
-            values.update((pair.key, None) for pair in found.kvs)
-        return values
+                return overlay.DELETION_TOO_LARGE if found is RANGE_TOO_LARGE else found
+            keys += [pair.key for pair in found.kvs]
+        return keys
 
     def _earlier_result(
         self, request: bytes, start: Timestamp, first_start: Timestamp, reply: Reply | None
@@ -327,7 +381,7 @@ class Gateway:
         After the change of a single key, no earlier call can execute it later. Other refusals may not hold for an
         attempt that has its locks already, or that goes to a key's next owner. So the ledger aborts these attempts.
         """
-        is_final = isinstance(reply, Changed) and reply.range == range_of(reply.range.start)
+        is_final = isinstance(reply, Changed) and is_one_key(reply.range)
         if request and not is_final and self._version() >= ABORT_REQUEST_VERSION:
             yield from propose(self.ledger, AbortRequest(request, start))
         found = (yield Ask(self.ledger, ReadRequest(request, first_start))) if request else None
@@ -557,6 +611,11 @@ class Gateway:
         finally:
             outcomes = self._ended.pop(group)
         yield from propose(group, Resolve(tuple(outcomes)), persistent=True)
+
+
+def _result(response: Response, reply: Reply) -> Reply:
+    """The response with its revision if the ledger's reply is a commit; otherwise this reply."""
+    return with_revision(response, reply.timestamp) if isinstance(reply, Outcome) and reply.timestamp else reply
 
 
 def _contended_key(command: Put | DeleteRange | Txn) -> bytes:

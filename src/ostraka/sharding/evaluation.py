@@ -6,53 +6,106 @@ change before the commit.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from typing import Final
 
-from ostraka.database.commands import DeleteRange, Failure, Put, Range, Response, Txn, TxnDone
+from msgspec.structs import replace
+
+from ostraka.database import results
+from ostraka.database.commands import Compare, DeleteRange, Failure, Put, Range, RangeDone, Response, Txn, TxnDone
+from ostraka.database.error_messages import RESULTS_TOO_LARGE
+from ostraka.database.etcd_enums import CompareTarget
 from ostraka.database.mvcc import OPEN_END, append_change
+from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import KeyRange, Snapshot, Write
-from ostraka.sharding.overlay import Overlay
-from ostraka.sharding.reads import read_snapshot
-from ostraka.sharding.routing import ranges_of
-from ostraka.sharding.shard import execute
+from ostraka.sharding.execution import as_txn, execute, is_plain, response_to
+from ostraka.sharding.locks import merged, overlap
+from ostraka.sharding.overlay import DELETION_TOO_LARGE, Overlay
+from ostraka.sharding.read_memory import Share
+from ostraka.sharding.reads import RANGE_TOO_LARGE, read_snapshot
+from ostraka.sharding.routing import keys_of, parts_of
 from ostraka.sharding.steps import Work
 
 Evaluated = tuple[Response | Failure, Sequence[Write], Sequence[KeyRange]]
 """The command's result, its writes, and the keys that it has read."""
 
 
-def evaluate(ledger: GroupId, snapshot: Snapshot, command: Put | DeleteRange | Txn) -> Work[Evaluated]:
-    """Execute a command on the keys as they were at the snapshot's timestamp. Nothing is changed."""
-    start = snapshot.timestamp
-    loaded = Overlay(_NoRows())
-    for keys in dict.fromkeys(ranges_of(command)):
-        found = yield from read_snapshot(ledger, snapshot, Range(keys.start, keys.end or OPEN_END), start)
-        if isinstance(found, Failure):
-            return found, (), ()
-        for pair in found.kvs:
-            if loaded.get(b"c" + pair.key) is None:
-                append_change(loaded, pair, 0)
-    table = Overlay(loaded)
-    response, writes = execute(table, command, start, 0)
-    if isinstance(command, Txn) and isinstance(response, TxnDone):
-        response = yield from _with_past_reads(ledger, snapshot, command, response)
-    return response, writes, tuple(table.reads)
+class Evaluation:
+    """The execution of one command on the keys as they were at a snapshot's timestamp. Nothing is changed.
+
+    It loads only the keys that the writes depend on. Reads that can't see the command's writes go to the groups.
+    """
+
+    def __init__(self, ledger: GroupId, snapshot: Snapshot, command: Put | DeleteRange | Txn, share: Share) -> None:
+        self._ledger: Final = ledger
+        self._snapshot: Final = snapshot
+        self._command: Final = command
+        self._share: Final = share
+        self._parts: Final = list(parts_of(command))
+        self._written: list[KeyRange] = []
+        if any(isinstance(part, Range) for part in self._parts):
+            self._written = merged([keys_of(part) for part in self._parts if isinstance(part, Put | DeleteRange)])
+
+    def run(self) -> Work[Evaluated]:
+        reading = [part for part in self._parts if not (isinstance(part, Put) and is_plain(part))]
+        needed = [part for part in reading if not (isinstance(part, Range) and self._is_independent(part))]
+        loaded = Overlay(_NoRows(), is_limited=False)
+        for keys_only in (False, True):
+            for start, end in merged([keys_of(part) for part in needed if _needs_values(part) != keys_only]):
+                query = Range(start, b"" if end == start + b"\0" else end or OPEN_END, keys_only=keys_only)
+                found = yield from self._read(query)
+                if isinstance(found, Failure):
+                    is_deletion = keys_only and any(isinstance(part, DeleteRange) for part in needed)
+                    return DELETION_TOO_LARGE if is_deletion and found is RESULTS_TOO_LARGE else found, (), ()
+                for pair in found.kvs:
+                    if loaded.get(b"c" + pair.key) is None:
+                        append_change(loaded, pair, 0)
+        txn, table, budget = as_txn(self._command), Overlay(loaded), ResultBudget()
+        done, writes = execute(table, txn, self._snapshot.timestamp, 0, budget)
+        if isinstance(done, TxnDone):
+            self._share.add(max(budget.result_bytes - self._share.used, 0))  # They replace what was loaded.
+            done = yield from self._with_independent_reads(txn, done)
+        if isinstance(done, Failure):
+            return done, (), ()
+        read = set(map(keys_of, reading))  # A plain put does not depend on its key.
+        return response_to(self._command, done), writes, [keys for keys in table.reads if keys in read]
+
+    def _is_independent(self, query: Range) -> bool:
+        """True if no write of the command can change the answer."""
+        keys, written = keys_of(query), self._written
+        place = bisect_left(written, keys)
+        return query.revision > 0 or not any(overlap(keys, each) for each in written[max(place - 1, 0) : place + 1])
+
+    def _read(self, query: Range) -> Work[RangeDone | Failure]:
+        at = query.revision if query.revision > 0 else self._snapshot.timestamp
+        found = yield from read_snapshot(self._ledger, self._snapshot, query, at, self._share, results.MAX_RESULT_BYTES)
+        return RESULTS_TOO_LARGE if found is RANGE_TOO_LARGE else found
+
+    def _with_independent_reads(self, command: Txn, done: TxnDone) -> Work[TxnDone | Failure]:
+        """Answer the reads whose keys were not loaded."""
+        responses: list[Response] = []
+        for operation, response in zip(
+            command.success if done.succeeded else command.failure, done.responses, strict=True
+        ):
+            found: Response | Failure = response
+            if isinstance(operation, Range) and self._is_independent(operation):
+                found = yield from self._read(operation)
+                if isinstance(found, RangeDone):
+                    found = replace(found, revision=response.revision)
+            elif isinstance(operation, Txn) and isinstance(response, TxnDone):
+                found = yield from self._with_independent_reads(operation, response)
+            if isinstance(found, Failure):
+                return found
+            responses.append(found)
+        return TxnDone(done.revision, done.succeeded, tuple(responses))
 
 
-def _with_past_reads(ledger: GroupId, snapshot: Snapshot, command: Txn, done: TxnDone) -> Work[TxnDone | Failure]:
-    """Answer the reads at given revisions, since only the newest versions were loaded."""
-    responses: list[Response] = []
-    for operation, response in zip(command.success if done.succeeded else command.failure, done.responses, strict=True):
-        found: Response | Failure = response
-        if isinstance(operation, Range) and operation.revision > 0:
-            found = yield from read_snapshot(ledger, snapshot, operation, operation.revision)
-        elif isinstance(operation, Txn) and isinstance(response, TxnDone):
-            found = yield from _with_past_reads(ledger, snapshot, operation, response)
-        if isinstance(found, Failure):
-            return found
-        responses.append(found)
-    return TxnDone(done.revision, done.succeeded, tuple(responses))
+def _needs_values(part: Compare | Put | Range | DeleteRange) -> bool:
+    if isinstance(part, Compare):
+        return part.target == CompareTarget.VALUE
+    return part.prev_kv if isinstance(part, DeleteRange) else True
 
 
 class _NoRows:

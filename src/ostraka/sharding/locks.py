@@ -11,10 +11,12 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.watch_index import Interval, WatchIndex
 from ostraka.model.machine import Table
 from ostraka.sharding.commands import KeyRange, Timestamp, TxnId, Write, encode
 from ostraka.sharding.machine import encode_txn, txn_of
 from ostraka.sharding.rows import PreparedTxn
+from ostraka.sharding.sorted_keys import SortedKeys
 
 _decode: Final[Callable[[bytes], PreparedTxn]] = msgspec.msgpack.Decoder(PreparedTxn).decode
 
@@ -32,6 +34,29 @@ def overlap(one: KeyRange, other: KeyRange) -> bool:
     return (not one.end or other.start < one.end) and (not other.end or one.start < other.end)
 
 
+def is_one_key(keys: KeyRange) -> bool:
+    return keys.end == keys.start + b"\0"
+
+
+def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
+    """The same keys as ranges that don't overlap, in their order. So the work for each key is done only once."""
+    found: list[KeyRange] = []
+    for keys in sorted(ranges):
+        if keys.end and keys.end <= keys.start:
+            continue
+        if not found or not contains(found[-1], keys.start):
+            found.append(keys)
+        elif found[-1].end and (not keys.end or keys.end > found[-1].end):
+            found[-1] = KeyRange(found[-1].start, keys.end)
+    return found
+
+
+def _intervals(reads: Iterable[KeyRange]) -> list[Interval]:
+    """The ranges of more than one key, for the index."""
+    ranges = [keys for keys in reads if not is_one_key(keys)]
+    return [Interval(start, end or None) for start, end in merged(ranges)] if ranges else []
+
+
 class Locks:
     """All prepared transactions, in memory and in the rows `p`."""
 
@@ -39,8 +64,10 @@ class Locks:
         self._table: Final = table
         self._prepared: Final[dict[TxnId, PreparedTxn]] = {}
         self._writers: Final[dict[bytes, TxnId]] = {}  # For each key with an exclusive lock its holder.
+        self._written_keys: Final = SortedKeys(self._writers)
         self._readers: Final[dict[bytes, set[TxnId]]] = {}  # The holders of shared locks on single keys.
-        self._range_readers: Final[dict[TxnId, list[KeyRange]]] = {}  # The locked ranges of more than one key.
+        self._range_readers: Final[dict[Interval, set[TxnId]]] = {}  # The same for ranges of more than one key.
+        self._ranges: Final = WatchIndex()  # It finds those of `_range_readers` that contain a key.
         for key, row in table.scan(b"p", b"q"):
             self._index(txn_of(key[1:]), _decode(row))
 
@@ -78,7 +105,11 @@ class Locks:
         self._table.delete(b"p" + encode_txn(txn))
         for write in prepared.writes:
             self._writers.pop(write.key, None)
-        self._range_readers.pop(txn, None)
+        for interval in _intervals(prepared.reads):
+            self._range_readers[interval].discard(txn)
+            if not self._range_readers[interval]:
+                del self._range_readers[interval]
+                self._ranges.remove(self._ranges.get_or_add(interval))
         for start, end in prepared.reads:
             if end == start + b"\0" and (readers := self._readers.get(start)):
                 readers.discard(txn)
@@ -94,16 +125,18 @@ class Locks:
         if not self._prepared:
             return None
         found: set[TxnId] = set()
+        ranges: set[Interval] = set()
         for write in writes:
             key = write.key
             if key in self._writers:
                 found.add(self._writers[key])
             if key in self._readers:
                 found |= self._readers[key]
-            for holder, ranges in self._range_readers.items():
-                if any(contains(each, key) for each in ranges):
-                    found.add(holder)
-        for each in reads:
+            if self._range_readers:
+                ranges.update([each.interval for each in self._ranges.containing(key)])
+        for interval in ranges:
+            found |= self._range_readers[interval]
+        for each in merged(reads):
             found |= self.writers(each)
         return min(found, key=lambda txn: (self._prepared[txn].first_start, txn)) if found else None
 
@@ -113,17 +146,19 @@ class Locks:
 
     def writers(self, keys: KeyRange) -> set[TxnId]:
         """The transactions that will write keys of this range."""
-        if keys.end == keys.start + b"\0":
+        if is_one_key(keys):
             holder = self._writers.get(keys.start)
             return set() if holder is None else {holder}
-        return {holder for key, holder in self._writers.items() if contains(keys, key)}
+        return {self._writers[key] for key in self._written_keys.between(keys.start, keys.end)}
 
     def _index(self, txn: TxnId, prepared: PreparedTxn) -> None:
         self._prepared[txn] = prepared
         for write in prepared.writes:
             self._writers[write.key] = txn
+            self._written_keys.add(write.key)
         for each in prepared.reads:
-            if each.end == each.start + b"\0":
+            if is_one_key(each):
                 self._readers.setdefault(each.start, set()).add(txn)
-            else:
-                self._range_readers.setdefault(txn, []).append(each)
+        for interval in _intervals(prepared.reads):
+            self._range_readers.setdefault(interval, set()).add(txn)
+            self._ranges.get_or_add(interval)

@@ -145,7 +145,7 @@ class Moves:
             for holder in holders:
                 if not (yield Released(copy.source, holder, HOLDER_TIMEOUT)):
                     break  # The other holders have had the same time.
-            prepared = yield Ask(copy.source, ListPrepared())
+            prepared = set((yield Ask(copy.source, ListPrepared())))
             yield from recover(self._ledger, copy.source, [holder for holder in holders if holder in prepared])
         yield ReadIndex(copy.source)
         copy.upto = UNDECIDED_REVISION  # All transactions in this range are resolved.

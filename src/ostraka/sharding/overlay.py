@@ -4,18 +4,38 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
+from typing import Final
 
+from ostraka.database.commands import Code, Failure
+from ostraka.database.results import PAIR_BYTES
 from ostraka.model.machine import TableView
 from ostraka.sharding.commands import KeyRange
+from ostraka.sharding.sorted_keys import SortedKeys
+
+MAX_DELETED_BYTES = 32 << 20
+"""Maximum size of the keys that one request deletes. Each becomes an intent, and may be part of a log entry."""
+DELETION_TOO_LARGE: Final = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    f"ostraka: this request would delete more than {MAX_DELETED_BYTES >> 20} MiB of keys, with {PAIR_BYTES} bytes more "
+    "for each key: delete smaller ranges; nothing was done",
+)
+
+
+class TooManyDeletions(Exception):
+    """An overlay has reached `MAX_DELETED_BYTES`."""
 
 
 class Overlay:
     """A `model.machine.Table` with the rows of `database.mvcc`, for commands whose changes must not be stored yet."""
 
-    def __init__(self, table: TableView) -> None:
+    def __init__(self, table: TableView, is_limited: bool = True) -> None:
+        """`is_limited`: `delete` may raise TooManyDeletions."""
+        self.deleted_bytes = 0
+        self._is_limited: Final = is_limited
         self.reads: dict[KeyRange, None] = {}  # The keys and ranges that were read, in this order.
         self._table = table
         self._written: dict[bytes, bytes | None] = {}  # None: the row was deleted.
+        self._order: Final = SortedKeys(self._written)
 
     def get(self, key: bytes) -> bytes | None:
         if key[:1] == b"c":  # A reader of a row `d` has read the row `c` before.
@@ -30,23 +50,31 @@ class Overlay:
 
     def put(self, key: bytes, value: bytes) -> None:
         self._written[key] = value
+        self._order.add(key)
 
     def append(self, key: bytes, value: bytes) -> None:
         self.put(key, value)
 
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
-        self._written[key] = self._written[copy] = value
+        self.put(key, value)
+        self.put(copy, value)
 
     def delete(self, key: bytes) -> None:
         self._written[key] = None
+        self._order.add(key)
+        if key[:1] == b"c":
+            self.deleted_bytes += PAIR_BYTES + len(key) - 1
+            if self._is_limited and self.deleted_bytes > MAX_DELETED_BYTES:
+                raise TooManyDeletions
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if start[:1] == b"c":
             self.reads[KeyRange(start[1:], b"" if stop is None or stop[:1] != b"c" else stop[1:])] = None
-        written = {
-            key: row for key, row in self._written.items() if start <= key and (stop is None or key < stop)
-        }  # A copy, since the caller may write during the scan.
-        ours = sorted([(key, row) for key, row in written.items() if row is not None], reverse=reverse)
+        # A copy, since the caller may write during the scan.
+        written = {key: self._written[key] for key in self._order.between(start, stop)}
+        ours = [(key, row) for key, row in written.items() if row is not None]
+        if reverse:
+            ours.reverse()
         return merge(_without(written, self._table.scan(start, stop, reverse)), ours, reverse=reverse)
 
 

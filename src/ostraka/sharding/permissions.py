@@ -24,6 +24,7 @@ from ostraka.sharding.commands import (
     CLOSED,
     Decide,
     DecideIfPermitted,
+    Execute,
     ExecutedBefore,
     Outcome,
     Prepare,
@@ -126,6 +127,6 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
             accepted = True  # An earlier call of the same client has executed the request, and only that is shown.
         elif decides:
             accepted = type(value) is Outcome and value.timestamp != ABORTED
-        elif type(step) in (Propose, Together) or (type(step) is Ask and type(step.query) is Prepare):
+        elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare | Execute)):
             accepted = False  # These steps see data that may be newer than the last clock.
         before = step

@@ -65,7 +65,7 @@ class Removal:
     def step(self, max_versions: int) -> bool:
         """Remove some versions. Returns True if none is left."""
         table = self._table
-        for row_key, row in list(islice(newest_rows(table, self._keys, self._first), max_versions)):
+        for row_key, row in islice(newest_rows(table, self._keys, self._first), max_versions):
             self._first = row_key
             version: bytes | None = row
             while version is not None:

@@ -13,7 +13,13 @@ from msgspec.structs import replace
 
 from ostraka.database import error_messages
 from ostraka.database.commands import Code, Failure, KeyValue, Range, RangeDone
-from ostraka.database.mvcc import OPEN_END, is_limited_before_sorting, range_error, sorted_and_limited
+from ostraka.database.mvcc import (
+    BYTES_PER_ROW_COST,
+    OPEN_END,
+    is_limited_before_sorting,
+    range_error,
+    sorted_and_limited,
+)
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, Duration, GroupId
 from ostraka.sharding.commands import (
@@ -33,6 +39,7 @@ from ostraka.sharding.commands import (
     TxnId,
 )
 from ostraka.sharding.locks import range_of
+from ostraka.sharding.read_memory import MAX_READ_BYTES, Share, size_of
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, propose
 from ostraka.sharding.routing import pieces_of
 from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Work
@@ -45,13 +52,13 @@ MOVE_PAUSE: Final[Duration] = 2 * MILLISECOND
 MAX_MOVE_PAUSE: Final[Duration] = 64 * MILLISECOND
 """The maximum length of such a pause."""
 
+ROWS_PER_TURN: Final = 2_000
+"""The number of rows after which a request lets other requests run."""
 
-MAX_VALUE_BYTES = 256 << 20
-"""Approximate maximum number of bytes of all values in the answer to one query."""
 RANGE_TOO_LARGE: Final = Failure(
     Code.RESOURCE_EXHAUSTED,
-    f"ostraka: this range has more than {MAX_VALUE_BYTES >> 20} MiB of values: ask with a limit and without an order, "
-    "and continue after the last key",
+    f"ostraka: this range has more than {MAX_READ_BYTES >> 20} MiB of keys and values: ask with a limit and without an "
+    "order, and continue after the last key",
 )
 
 
@@ -75,7 +82,7 @@ def snapshot_since(ledger: GroupId, at: Timestamp) -> Work[Snapshot]:
     return snapshot
 
 
-def read(ledger: GroupId, query: Range, at: Timestamp) -> Work[RangeDone | Failure]:
+def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[RangeDone | Failure]:
     """Answer a range query: see `Gateway.read`."""
     if refused := range_error(query):
         return refused
@@ -86,18 +93,23 @@ def read(ledger: GroupId, query: Range, at: Timestamp) -> Work[RangeDone | Failu
         at = query.revision if query.revision > 0 else snapshot.timestamp
     if at > snapshot.timestamp:
         return error_messages.FUTURE_REVISION
-    return (yield from read_snapshot(ledger, snapshot, query, at))
+    return (yield from read_snapshot(ledger, snapshot, query, at, share))
 
 
-def read_snapshot(ledger: GroupId, snapshot: Snapshot, query: Range, at: Timestamp) -> Work[RangeDone | Failure]:
-    """Read a range at a timestamp that is not later than the snapshot's."""
+def read_snapshot(
+    ledger: GroupId, snapshot: Snapshot, query: Range, at: Timestamp, share: Share, max_bytes: int = 1 << 62
+) -> Work[RangeDone | Failure]:
+    """Read a range at a timestamp that is not later than the snapshot's.
+
+    The result is `RANGE_TOO_LARGE` as soon as the request's `share` has more than `max_bytes`, or than its own limit.
+    """
     revision, wanted, limited = (
         snapshot.timestamp,
         range_of(query.key, query.range_end),
         is_limited_before_sorting(query),
     )
     pairs: list[KeyValue] = []
-    count, size, pause = 0, 0, MOVE_PAUSE
+    count, pause = 0, MOVE_PAUSE
     pieces = pieces_of(snapshot.ranges, wanted, at)
     while pieces:
         group, keys = pieces.pop(0)
@@ -119,11 +131,14 @@ def read_snapshot(ledger: GroupId, snapshot: Snapshot, query: Range, at: Timesta
         else:
             pairs += found.kvs
             count += found.count
+            size = size_of(found.kvs)
+            if not share.add(size) or share.used > max_bytes:
+                return RANGE_TOO_LARGE
             if found.next:
                 pieces.insert(0, (group, KeyRange(found.next, keys.end)))
-                size += sum([len(pair.value) for pair in found.kvs])
-                if size > MAX_VALUE_BYTES:
-                    return RANGE_TOO_LARGE
+            share.rows += 1 + found.count + size // BYTES_PER_ROW_COST
+            if found.next or share.rows > ROWS_PER_TURN:
+                share.rows = 0
                 yield Pause(0)  # Let other requests run.
     if query.count_only:
         return RangeDone(revision, count=count)

@@ -107,7 +107,7 @@ def recover_old(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Wo
     """Wait until these transactions release their locks in a group. After a second, release them."""
     if holders:
         yield Together(tuple([_wait_for_release(group, holder) for holder in holders]))
-        prepared = yield Ask(group, ListPrepared())
+        prepared = set((yield Ask(group, ListPrepared())))
         yield from recover(ledger, group, [holder for holder in holders if holder in prepared])
 
 

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final, TypeVar
 
-from ostraka.database.commands import DeleteRange, Operation, Put, Txn
+from ostraka.database.commands import Compare, DeleteRange, Operation, Put, Range, Txn
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import KeyRange, OwnedRange, Timestamp
-from ostraka.sharding.locks import range_of
+from ostraka.sharding.locks import merged, range_of
 
 Item = TypeVar("Item")
 
@@ -60,7 +60,7 @@ def parts_by_owner(
 ) -> list[tuple[GroupId, tuple[KeyRange, ...], tuple[Item, ...]]]:
     """Each group that owns some of the keys now, with its part of the reads and writes. In the order of groups."""
     parts: dict[GroupId, tuple[list[KeyRange], list[Item]]] = {}
-    for wanted in reads:
+    for wanted in merged(reads):
         for group, piece in pieces_of(ranges, wanted):
             parts.setdefault(group, ([], []))[0].append(piece)
     for write in writes:
@@ -68,25 +68,32 @@ def parts_by_owner(
     return [(group, tuple(parts[group][0]), tuple(parts[group][1])) for group in sorted(parts)]
 
 
-def ranges_of(command: Operation) -> Iterator[KeyRange]:
-    """All ranges that a command may read or write. A transaction has those of both its branches."""
+def parts_of(command: Operation) -> Iterator[Compare | Put | Range | DeleteRange]:
+    """All comparisons and operations of a command. A transaction has those of both its branches."""
     if isinstance(command, Txn):
-        for compare in command.compares:
-            yield range_of(compare.key, compare.range_end)
+        yield from command.compares
         for operation in (*command.success, *command.failure):
-            if operation is not None:
-                yield from ranges_of(operation)
-    elif isinstance(command, Put):
-        yield range_of(command.key)
+            if isinstance(operation, Txn):
+                yield from parts_of(operation)
+            elif operation is not None:
+                yield operation
     else:
-        yield range_of(command.key, command.range_end)
+        yield command
+
+
+def keys_of(part: Compare | Put | Range | DeleteRange) -> KeyRange:
+    """The keys that a comparison or an operation may read or write."""
+    return range_of(part.key, b"" if isinstance(part, Put) else part.range_end)
 
 
 def owner_of_all(ranges: Sequence[OwnedRange], command: Put | DeleteRange | Txn) -> GroupId | None:
     """The group that owns all keys that a command may read or write; None if they belong to several groups."""
     if isinstance(command, Put):
         return owner_of(ranges, command.key)
-    owners = {group for keys in ranges_of(command) for group, _ in pieces_of(ranges, keys)}
-    if not owners:  # All ranges are empty, so any group can answer.
-        return ranges[0].owners[-1][1]
-    return owners.pop() if len(owners) == 1 else None
+    owner: GroupId | None = None
+    for keys in merged(map(keys_of, parts_of(command))):
+        for group, _ in pieces_of(ranges, keys):
+            if owner is not None and group != owner:
+                return None
+            owner = group
+    return ranges[0].owners[-1][1] if owner is None else owner  # If all ranges are empty, any group can answer.

@@ -12,7 +12,7 @@ be resolved after a later one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
@@ -20,10 +20,8 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.database import compaction, error_messages, mvcc
-from ostraka.database import txn as txns
 from ostraka.database.commands import (
     Code,
-    DeleteDone,
     DeleteRange,
     Failure,
     HistoryPage,
@@ -31,19 +29,19 @@ from ostraka.database.commands import (
     Put,
     PutDone,
     Range,
-    RangeDone,
     ReadHistory,
     Reply,
     Response,
-    Txn,
-    TxnDone,
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.database.etcd_enums import SortOrder, SortTarget
+from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Change, Table, TableView
+from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
     ABORTED,
+    OMITTED,
     UNDECIDED_REVISION,
     Adopt,
     BeginCopy,
@@ -54,6 +52,7 @@ from ostraka.sharding.commands import (
     Drop,
     Execute,
     Executed,
+    ExecuteWithinLimits,
     Floor,
     FoundAt,
     Freeze,
@@ -81,8 +80,9 @@ from ostraka.sharding.commands import (
     Write,
     encode,
 )
+from ostraka.sharding.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
 from ostraka.sharding.holdings import LOCKABLE, READABLE, Holdings
-from ostraka.sharding.locks import Locks, contains, range_of
+from ostraka.sharding.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.machine import AgingRows, GroupMachine, encode_txn
 from ostraka.sharding.overlay import Overlay
 from ostraka.sharding.range_copy import is_valid, load_versions, newest_rows, read_versions
@@ -99,10 +99,11 @@ SWEEP_CHANGES_PER_ENTRY: Final = 40
 SWEEP_CHANGES_PER_COMMAND: Final = 200
 """Maximum number of changes that each `CompactHistory` reads, to remove compacted versions."""
 
-NO_LEASES: Final = Failure(
-    Code.UNIMPLEMENTED,
-    "ostraka: a sharded keyspace has no leases; put the key without one, or use the default keyspace; nothing was done",
-)
+MAX_ENTRY_DELETED_BYTES = 64 << 20
+"""Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail."""
+MAX_ENTRY_PREVIOUS_BYTES = 8 << 20
+"""Maximum size of the previous values in the changes of one entry. Watches read further ones from the history."""
+
 INVALID_COPY: Final = Failure(
     Code.INVALID_ARGUMENT, "ostraka: the copied versions don't belong to the range; nothing was done"
 )
@@ -125,6 +126,7 @@ class Shard(GroupMachine):
         self.commands = {
             Prepare: self._prepare,
             Execute: self._execute,
+            ExecuteWithinLimits: self._execute,
             Reserve: self._reserve,
             Resolve: self._resolve,
             Floor: self._raise_floor,
@@ -148,6 +150,12 @@ class Shard(GroupMachine):
         newest = next(iter(table.scan(b"h", b"i", reverse=True)), None)
         self._newest: Timestamp = 0 if newest is None else mvcc.decode_pair(newest[1]).mod_revision
 
+    def begin(self, entry: Entry) -> None:
+        super().begin(entry)
+        # The present entry's limits for results: for `Execute` at False, and for `ExecuteWithinLimits` at True.
+        self._budgets: dict[bool, ResultBudget] = {}
+        self._deleted_bytes = self._previous_bytes = 0
+
     def _save(self) -> None:
         self._changes.sort(key=lambda change: change.revision)  # Changes of one revision stay in the order of `sub`.
         self._resolved.delete_before(self._state.floor)
@@ -170,6 +178,10 @@ class Shard(GroupMachine):
                 return HeldRanges(self._holdings.all(), state.floor, state.compacted, is_sweeping, newest)
             case Prepare():
                 return self._prepare_refusal(query)
+            case Execute():
+                budget = ResultBudget()
+                done, _ = execute(Overlay(self._table), as_txn(query.command), query.txn.start, state.compacted, budget)
+                return done if isinstance(done, Failure) else (response_to(query.command, done), budget.result_bytes)
             case HasLocks():
                 return self._locks.get(query.txn) is not None
             case ListPrepared():
@@ -180,9 +192,10 @@ class Shard(GroupMachine):
                 raise TypeError(f"not a query of a data group: {query!r}")
 
     def _read_at(self, query: Range, timestamp: Timestamp) -> FoundAt | NotMine | Failure:
-        if mvcc.is_point_read(query) and (newest := self._unchanged_since(query.key, timestamp)):
+        is_simple = not (query.range_end or query.count_only or query.sort_target or mvcc.is_filtered(query))
+        if is_simple and (newest := self._unchanged_since(query.key, timestamp, query.keys_only)):
             return newest
-        rest = mvcc.next_page(self._table, query.key, query.range_end, MAX_ROWS_TO_READ) if query.range_end else b""
+        rest = self._next_page(query, timestamp) if query.range_end else b""
         if rest:
             query = msgspec.structs.replace(query, range_end=rest)
         keys = range_of(query.key, query.range_end)
@@ -202,13 +215,28 @@ class Shard(GroupMachine):
             return found
         return FoundAt(found.kvs, found.count, tuple(sorted(self._locks.writers(keys))), rest)
 
-    def _unchanged_since(self, key: bytes, timestamp: Timestamp) -> FoundAt | None:
+    def _next_page(self, query: Range, timestamp: Timestamp) -> bytes:
+        """The key at which a range continues after `MAX_ROWS_TO_READ`; empty if it has no more."""
+        if timestamp < self._newest:  # The range may have been much larger then.
+            rows = mvcc.rows_at_revision(self._table, query.key, query.range_end, timestamp)
+        else:
+            rows = mvcc.current_rows(self._table, query.key, query.range_end)
+        left = MAX_ROWS_TO_READ
+        for row in rows:
+            if left <= 0:
+                return mvcc.decode_pair(row).key
+            left -= 1 + len(row) // mvcc.BYTES_PER_ROW_COST
+        return b""
+
+    def _unchanged_since(self, key: bytes, timestamp: Timestamp, keys_only: bool) -> FoundAt | None:
         """A fast path for the most frequent query: one key, whose newest version is not later than the timestamp."""
         if timestamp < self._state.compacted or self._holdings.at(key).holding not in READABLE:
             return None
         pair = mvcc.current(self._table, key)
         if pair is None or pair.mod_revision > timestamp:
             return None
+        if keys_only:
+            pair = msgspec.structs.replace(pair, value=b"")
         writer = self._locks.writer(key)
         return FoundAt((pair,), 1, () if writer is None else (writer,))
 
@@ -248,17 +276,44 @@ class Shard(GroupMachine):
         """
         if known := self._earlier_reply(command.txn):
             return known
-        overlay = Overlay(self._table)
-        response, writes = execute(overlay, command.command, command.txn.start, self._state.compacted)
-        reads = tuple(overlay.reads)
-        if reads:
-            written = {range_of(write.key) for write in writes}
-            reads = tuple([keys for keys in reads if keys not in written])
+        asked = command.command
+        response: Response | Failure
+        reads: tuple[KeyRange, ...] = ()
+        writes: tuple[Write, ...]
+        if isinstance(asked, Put) and is_plain(asked):  # The frequent case needs no execution.
+            response, writes = PutDone(UNDECIDED_REVISION), (Write(asked.key, asked.value, 0),)
+        else:
+            response, reads, writes = self._try(command)
         if refused := self._not_lockable(reads, writes) or self._busy(reads, writes):
             return refused
         if isinstance(response, Failure):
             return response
         return self._lock(command, reads, writes, Executed(self._index, response))
+
+    def _try(self, command: Execute) -> tuple[Response | Failure, tuple[KeyRange, ...], tuple[Write, ...]]:
+        """The result of a command on the newest versions, the other keys that it reads, and its writes.
+
+        A plain `Execute` has no limits, because older members execute it in any case. Only its result may be omitted.
+        """
+        strict, start, compacted = isinstance(command, ExecuteWithinLimits), command.txn.start, self._state.compacted
+        if strict and self._deleted_bytes > MAX_ENTRY_DELETED_BYTES:
+            return error_messages.TOO_MANY_REQUESTS, (), ()
+        if strict not in self._budgets:
+            self._budgets[strict] = ResultBudget(strict)
+            self._budgets[strict].awaited = False  # The result is part of the state, so all replicas decide alike.
+        txn, overlay = as_txn(command.command), Overlay(self._table, strict)
+        done, writes = execute(overlay, txn, start, compacted, self._budgets[strict])
+        is_omitted = done == error_messages.RESULTS_OMITTED
+        if is_omitted:
+            overlay = Overlay(self._table, strict)
+            done, writes = execute(overlay, without_results(txn), start, compacted, None)
+        self._deleted_bytes += overlay.deleted_bytes
+        written = {write.key for write in writes}
+        reads = tuple([keys for keys in overlay.reads if not (is_one_key(keys) and keys.start in written)])
+        if isinstance(done, Failure):
+            return done, reads, writes
+        response = OMITTED if is_omitted else with_revision(response_to(command.command, done), UNDECIDED_REVISION)
+        return response, reads, writes
 
     def _reserve(self, command: Reserve) -> Reply:
         """Lock ranges even if transactions are writing there. Otherwise, new writers could always come first."""
@@ -270,7 +325,7 @@ class Shard(GroupMachine):
         writes = tuple([Write(key, b"", sub) for sub, key in enumerate(command.writes)])
         if (holder := locks.conflict((), writes)) is not None:
             return Busy(*locks.with_age(holder))
-        writers = sorted({holder for keys in command.reads for holder in locks.writers(keys)})
+        writers = sorted({holder for keys in merged(command.reads) for holder in locks.writers(keys)})
         return self._lock(command, command.reads, writes, Reserved(tuple(map(locks.with_age, writers))))
 
     def _earlier_reply(self, txn: TxnId) -> Reply | None:
@@ -336,13 +391,18 @@ class Shard(GroupMachine):
         if value is None:
             deleted = mvcc.delete_range(self._table, DeleteRange(key), timestamp, sub)
             assert not isinstance(deleted, Failure), f"deletion of {key!r}: {deleted}"
-            self._changes += [Change(timestamp, key, old, None) for old in deleted]
+            self._changes += [Change(timestamp, key, self._kept(old), None) for old in deleted]
         else:
             done = mvcc.put(self._table, Put(key, value), timestamp, sub)
             assert isinstance(done, tuple), f"put of {key!r}: {done}"
             old, new = done
-            self._changes.append(Change(timestamp, key, old, new))
+            self._changes.append(Change(timestamp, key, old and self._kept(old), new))
         self._newest = max(self._newest, timestamp)
+
+    def _kept(self, old: KeyValue) -> KeyValue:
+        """The previous pair for a `Change`. A short command can replace more data than fits into memory."""
+        self._previous_bytes += len(old.value)
+        return old if self._previous_bytes <= MAX_ENTRY_PREVIOUS_BYTES else mvcc.UNREAD
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------
 
@@ -431,7 +491,7 @@ def changed_since(table: TableView, keys: KeyRange, timestamp: Timestamp) -> boo
 
     It reads the range's newest versions and all changes since then at the same time, until one of them ends.
     """
-    if keys.end == keys.start + b"\0":
+    if is_one_key(keys):
         row = table.get(b"c" + keys.start) or table.get(b"d" + keys.start)
         return row is not None and mvcc.change_id_of(row) >= mvcc.encode_change_id(timestamp + 1, 0)
     newest = newest_rows(table, keys)
@@ -442,95 +502,3 @@ def changed_since(table: TableView, keys: KeyRange, timestamp: Timestamp) -> boo
             return True
         read += 1
     return read == MAX_CHANGES_TO_SCAN
-
-
-def is_plain(command: Put) -> bool:
-    """True for a put that has a key and no lease, and whose result does not depend on the key's earlier state."""
-    keeps = command.ignore_value or command.ignore_lease
-    return not (keeps or command.lease or command.prev_kv) and command.key != b""
-
-
-def execute(
-    table: Table, command: Put | DeleteRange | Txn, start: Timestamp, compacted: Timestamp
-) -> tuple[Response | Failure, tuple[Write, ...]]:
-    """Execute a command at UNDECIDED_REVISION. Returns its result and writes.
-
-    `start`: a timestamp that the clock had when the command was received. Later ones are refused as future revisions.
-    """
-    changes: list[Change] = []
-    done: Response | Failure
-    match command:
-        case Put(key, value) if is_plain(command):
-            return PutDone(UNDECIDED_REVISION), (Write(key, value, 0),)  # The frequent case needs no execution.
-        case Put():
-            put = mvcc.put(table, command, UNDECIDED_REVISION, 0)
-            if isinstance(put, Failure):
-                return _without_leases(put), ()
-            done = PutDone(UNDECIDED_REVISION, put[0] if command.prev_kv else None)
-            changes = [Change(UNDECIDED_REVISION, command.key, *put)]
-        case DeleteRange():
-            deleted = mvcc.delete_range(table, command, UNDECIDED_REVISION, 0)
-            if isinstance(deleted, Failure):
-                return deleted, ()
-            done = DeleteDone(UNDECIDED_REVISION, len(deleted), tuple(deleted) if command.prev_kv else ())
-            changes = [Change(UNDECIDED_REVISION, old.key, old, None) for old in deleted]
-        case Txn():
-            if invalid := txns.txn_error(command):
-                return invalid.failure, ()
-            result, changes = txns.execute(table, command, UNDECIDED_REVISION - 1, compacted)
-            if isinstance(result, Failure):
-                return _without_leases(result), ()
-            if any(revision > start for revision in _requested_revisions(command, result)):
-                return error_messages.FUTURE_REVISION, ()
-            done = with_revision(result, UNDECIDED_REVISION)
-    return done, tuple([Write(each.key, each.new.value if each.new else None, sub) for sub, each in enumerate(changes)])
-
-
-def _without_leases(failure: Failure) -> Failure:
-    return NO_LEASES if failure == error_messages.LEASE_NOT_FOUND else failure
-
-
-def _requested_revisions(command: Txn, done: TxnDone) -> Iterator[int]:
-    """The revisions at which the executed branches have read."""
-    for operation, response in zip(command.success if done.succeeded else command.failure, done.responses, strict=True):
-        if isinstance(operation, Range):
-            yield operation.revision
-        elif isinstance(operation, Txn) and isinstance(response, TxnDone):
-            yield from _requested_revisions(operation, response)
-
-
-def with_revision(response: Response, revision: int) -> Response:
-    """The reply to an executed command, with the commit timestamp in place of UNDECIDED_REVISION.
-
-    UNDECIDED_REVISION - 1 is replaced, too: operations of a `Txn` before its first change report it.
-    """
-
-    def decided(number: int) -> int:
-        return revision if number >= UNDECIDED_REVISION - 1 else number
-
-    def decided_pairs(pairs: Iterable[KeyValue]) -> tuple[KeyValue, ...]:
-        return tuple(
-            [
-                KeyValue(
-                    each.key,
-                    decided(each.create_revision),
-                    decided(each.mod_revision),
-                    each.version,
-                    each.value,
-                    each.lease,
-                )
-                for each in pairs
-            ]
-        )
-
-    match response:
-        case PutDone():
-            previous = decided_pairs([response.previous])[0] if response.previous else None
-            return PutDone(decided(response.revision), previous)
-        case RangeDone():
-            return RangeDone(decided(response.revision), decided_pairs(response.kvs), response.more, response.count)
-        case DeleteDone():
-            return DeleteDone(decided(response.revision), response.deleted, decided_pairs(response.previous))
-        case TxnDone():
-            responses = tuple([with_revision(each, revision) for each in response.responses])
-            return TxnDone(decided(response.revision), response.succeeded, responses)

@@ -89,7 +89,7 @@ class ShardedKV:
 
         At the level eventual, the snapshot is the newest one that this member knows. Other levels are linearizable.
         """
-        ask = parse_request(self.member, self._range, call, etcd.RangeRequest, message)
+        ask = parse_request(self.member, self._range, call, etcd.RangeRequest, message, learner=names_level(call.head))
         if ask is None:
             return
         query, may_be_old = range_of(ask), ask.serializable

@@ -1,0 +1,140 @@
+"""Execution of a put, a deletion or an etcd transaction on an overlay, before the ledger has assigned its revision."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka.database import error_messages
+from ostraka.database import txn as txns
+from ostraka.database.commands import (
+    Code,
+    DeleteDone,
+    DeleteRange,
+    Failure,
+    KeyValue,
+    Operation,
+    Put,
+    PutDone,
+    Range,
+    RangeDone,
+    Response,
+    Txn,
+    TxnDone,
+)
+from ostraka.database.results import ResultBudget
+from ostraka.sharding.commands import UNDECIDED_REVISION, Timestamp, Write
+from ostraka.sharding.overlay import DELETION_TOO_LARGE, Overlay, TooManyDeletions
+
+NO_LEASES: Final = Failure(
+    Code.UNIMPLEMENTED,
+    "ostraka: a sharded keyspace has no leases; put the key without one, or use the default keyspace; nothing was done",
+)
+LIMIT_ERRORS: Final = (error_messages.RESULTS_TOO_LARGE, error_messages.READS_TOO_MANY, DELETION_TOO_LARGE)
+"""The errors of commands that are too large."""
+
+
+def is_plain(command: Put) -> bool:
+    """True for a put that has a key and no lease, and whose result does not depend on the key's earlier state."""
+    keeps = command.ignore_value or command.ignore_lease
+    return not (keeps or command.lease or command.prev_kv) and command.key != b""
+
+
+def as_txn(command: Put | DeleteRange | Txn) -> Txn:
+    """The command as a transaction. `response_to` turns its result into that of the command."""
+    return command if isinstance(command, Txn) else Txn((), (command,))
+
+
+def response_to(command: Put | DeleteRange | Txn, done: TxnDone) -> Response:
+    """The result of a command that was executed `as_txn`."""
+    return done if isinstance(command, Txn) else done.responses[0]
+
+
+def execute(
+    table: Overlay, command: Txn, start: Timestamp, compacted: Timestamp, budget: ResultBudget | None
+) -> tuple[TxnDone | Failure, tuple[Write, ...]]:
+    """Execute a transaction at UNDECIDED_REVISION. Returns its result and writes.
+
+    `start`: a timestamp that the clock had when the command was received. Later ones are refused as future revisions.
+    `budget`: see `txn.execute`. After `RESULTS_OMITTED`, the checks and the reads are incomplete.
+    """
+    if invalid := txns.txn_error(command):
+        return invalid.failure, ()
+    puts = [each for each in command.success if isinstance(each, Put) and is_plain(each)]
+    if not command.compares and len(puts) == len(command.success):  # Its result does not depend on the table.
+        writes = tuple([Write(put.key, put.value, sub) for sub, put in enumerate(puts)])
+        return TxnDone(UNDECIDED_REVISION, True, (PutDone(UNDECIDED_REVISION),) * len(puts)), writes
+    try:
+        done, changes = txns.execute(table, command, UNDECIDED_REVISION - 1, compacted, budget)
+    except TooManyDeletions:
+        return DELETION_TOO_LARGE, ()
+    if isinstance(done, Failure):
+        return _without_leases(done), ()
+    if any(revision > start for revision in _requested_revisions(command, done)):
+        return error_messages.FUTURE_REVISION, ()
+    return done, tuple([Write(each.key, each.new.value if each.new else None, sub) for sub, each in enumerate(changes)])
+
+
+def without_results(command: Txn) -> Txn:
+    """A transaction that reads and writes the same keys, and has the same errors, but returns no keys."""
+
+    def reduced(operation: Operation | None) -> Operation | None:
+        if isinstance(operation, Txn):
+            return without_results(operation)
+        if isinstance(operation, Range):
+            return replace(operation, count_only=True)
+        return None if operation is None else replace(operation, prev_kv=False)
+
+    return Txn(command.compares, tuple(map(reduced, command.success)), tuple(map(reduced, command.failure)))
+
+
+def _without_leases(failure: Failure) -> Failure:
+    return NO_LEASES if failure == error_messages.LEASE_NOT_FOUND else failure
+
+
+def _requested_revisions(command: Txn, done: TxnDone) -> Iterator[int]:
+    """The revisions at which the executed branches have read."""
+    for operation, response in zip(command.success if done.succeeded else command.failure, done.responses, strict=True):
+        if isinstance(operation, Range):
+            yield operation.revision
+        elif isinstance(operation, Txn) and isinstance(response, TxnDone):
+            yield from _requested_revisions(operation, response)
+
+
+def with_revision(response: Response, revision: int) -> Response:
+    """The reply to an executed command, with the commit timestamp in place of UNDECIDED_REVISION.
+
+    UNDECIDED_REVISION - 1 is replaced, too: operations of a `Txn` before its first change report it.
+    """
+
+    def decided(number: int) -> int:
+        return revision if number >= UNDECIDED_REVISION - 1 else number
+
+    def decided_pairs(pairs: Iterable[KeyValue]) -> tuple[KeyValue, ...]:
+        return tuple(
+            [
+                KeyValue(
+                    each.key,
+                    decided(each.create_revision),
+                    decided(each.mod_revision),
+                    each.version,
+                    each.value,
+                    each.lease,
+                )
+                for each in pairs
+            ]
+        )
+
+    match response:
+        case PutDone():
+            previous = decided_pairs([response.previous])[0] if response.previous else None
+            return PutDone(decided(response.revision), previous)
+        case RangeDone():
+            return RangeDone(decided(response.revision), decided_pairs(response.kvs), response.more, response.count)
+        case DeleteDone():
+            return DeleteDone(decided(response.revision), response.deleted, decided_pairs(response.previous))
+        case TxnDone():
+            responses = tuple([with_revision(each, revision) for each in response.responses])
+            return TxnDone(decided(response.revision), response.succeeded, responses)

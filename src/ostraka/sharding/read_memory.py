@@ -1,0 +1,62 @@
+"""A limit for the memory of the keys and values that a gateway's requests have read, each alone and all together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, TypeVar
+
+from ostraka.database.commands import KeyValue
+from ostraka.database.results import PAIR_BYTES
+from ostraka.errors import Overloaded
+from ostraka.sharding.steps import Work
+
+T = TypeVar("T")
+
+MAX_READ_BYTES = 256 << 20
+"""Approximate maximum size of the keys and values that one request reads, and that all requests hold together."""
+SMALL_READ_BYTES = 2 << 20
+"""A request with fewer bytes is never refused because of other requests."""
+
+
+class ReadMemory:
+    """The memory of all running requests."""
+
+    def __init__(self) -> None:
+        self.used = 0
+
+    def run(self, begin: Callable[[Share], Work[T]]) -> Work[T]:
+        """Run a request. `begin` makes its work."""
+        share = Share(self)
+        try:
+            return (yield from begin(share))
+        finally:
+            share.clear()
+
+
+class Share:
+    """The part of `ReadMemory` that one request uses."""
+
+    def __init__(self, memory: ReadMemory) -> None:
+        self.used = 0
+        self.rows = 0  # The rows that it has read since it has let other requests run.
+        self._memory: Final = memory
+
+    def add(self, size: int) -> bool:
+        """Count more bytes. Returns False if the request has too many. Raises Overloaded if all together have."""
+        self.used += size
+        self._memory.used += size
+        if self.used > MAX_READ_BYTES:
+            return False
+        if self._memory.used > MAX_READ_BYTES and self.used > SMALL_READ_BYTES:
+            raise Overloaded("other large requests use the memory of this member; nothing was done: try again later")
+        return True
+
+    def clear(self) -> None:
+        """Return all bytes, since the request has dropped what it has read."""
+        self._memory.used -= self.used
+        self.used = 0
+
+
+def size_of(pairs: Iterable[KeyValue]) -> int:
+    """The size of these pairs, as `database.results` counts it."""
+    return sum([PAIR_BYTES + len(pair.key) + len(pair.value) for pair in pairs])

@@ -421,8 +421,8 @@ OPTIONS = [
         check datascale --auto-compact --auto-defrag
         """
     ),
-    Command("user add tim:", deliberate="the password is empty"),
-    Command("user delete tim", deliberate="user name not found"),
+    Command("user add tim:"),
+    Command("user delete tim"),
 ]
 """Further options and wrong arguments."""
 

@@ -52,15 +52,18 @@ def test_the_password_never_enters_the_log(world):
     assert bcrypt.checkpw(b"a-secret", decode_command(request.payload).command.password)
 
 
-def test_a_user_needs_a_password_or_the_option_for_none(world):
+def test_nobody_can_log_in_as_a_user_without_a_password(world):
     root = enable(world)
     add = f"{AUTH}UserAdd"
-    assert outcome(world, add, etcd.AuthUserAddRequest(name="joe"), token=root) == PASSWORD_MISSING
     long = etcd.AuthUserAddRequest(name="joe", password="x" * 73)
     assert outcome(world, add, long, token=root) == (Status.UNKNOWN, "bcrypt: password length exceeds 72 bytes")
     administer(world, "UserAdd", root, name="joe", options={"no_password": True})
     said = "auth: authentication failed, password was given for no password user"
     assert outcome(world, LOGIN, etcd.AuthenticateRequest(name="joe", password="x")) == (Status.UNKNOWN, said)
+    administer(world, "UserAdd", root, name="tim")
+    assert outcome(world, LOGIN, etcd.AuthenticateRequest(name="tim")) == (Status.UNKNOWN, said)
+    change = etcd.AuthUserChangePasswordRequest(name="tim")
+    assert outcome(world, f"{AUTH}UserChangePassword", change, token=root) == PASSWORD_MISSING
 
 
 def test_a_client_may_send_the_hash_itself(world):

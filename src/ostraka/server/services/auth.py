@@ -1,7 +1,7 @@
 """etcd's Auth service: users, roles and permissions, and the login that gives a client its token.
 
-Departs:  a new user must have a password, or the option `no_password`. etcd accepts an empty
-          password, with which anybody can log in.
+Departs:  a new user with an empty password can't log in with it; in etcd, anybody can. A password can't be changed to
+          an empty one.
 Evidence: tests/server/test_auth.py; tests/differential/test_auth_against_etcd.py.
 """
 
@@ -64,8 +64,7 @@ PASSWORD_TOO_LONG: Final[Refusal] = (
 )
 PASSWORD_MISSING: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
-    "ostraka: the password is empty; nothing was done; give a password, or the option no_password for a user who logs "
-    "in only with a certificate",
+    "ostraka: the password is empty; nothing was done; give a password",
 )
 INVALID_HASH: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -198,7 +197,7 @@ class Auth:
         state, user = access.state, access.state.user(ask.name)
         if not state.enabled:
             refuse(call, self.tally, refusal_of(error_messages.AUTH_NOT_ENABLED))
-        elif user is not None and user.no_password:
+        elif user is not None and not user.password:
             refuse(call, self.tally, NO_PASSWORD_USER)
         else:
             stored, checked = None if user is None else user.password, partial(self._checked, call, ask, state.revision)
@@ -273,8 +272,8 @@ def keyspace_named_by(call: ServerCall) -> str:
 
 
 def _add_user(ask: Any) -> Command | Refusal:
-    if ask.options.no_password:
-        return commands.UserAdd(ask.name, b"", True)
+    if ask.options.no_password or not ask.hashedPassword:  # Without the option, the user can get a password later.
+        return commands.UserAdd(ask.name, b"", ask.options.no_password)
     stored = _stored_hash(ask)
     return commands.UserAdd(ask.name, stored) if isinstance(stored, bytes) else stored
 

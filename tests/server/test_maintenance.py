@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from ostraka.api import etcd
+from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, encode
 from ostraka.errors import Corruption, Overloaded, StorageError
+from ostraka.model.requests import Request
 from ostraka.server.services import hashing
 from ostraka.transport.http2.errors import Status
 
@@ -45,6 +49,24 @@ def test_the_same_history_has_the_same_hash_and_another_one_another():
     other.decided(PUT, etcd.PutRequest(key=b"a", value=b"changed"))
     assert hash_kv(other, 11).hash == first.hash != hash_kv(other).hash
     assert hash_kv(other, 11).header.revision == 12
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_compaction_at_a_revision_does_not_change_its_hash(seed):
+    """Its reply also names the same compaction as before, which etcd's tests compare, too."""
+    dice, world, seen = random.Random(seed), World(), set()
+    world.group.propose(Request(encode(ClusterVersion(COMMAND_VERSION))), lambda reply, error: None)
+    for _ in range(3):
+        for _ in range(30):
+            key = b"%d" % dice.randrange(5)
+            world.decided(PUT, etcd.PutRequest(key=key, value=dice.randbytes(3)))
+            if dice.random() < 0.3:
+                world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=key))
+        revision = hash_kv(world).hash_revision - dice.randrange(5)
+        before = hash_kv(world, revision)
+        settled(world, COMPACT, etcd.CompactionRequest(revision=revision))
+        assert hash_kv(world, revision) == before and before.hash not in seen
+        seen.add(before.hash)
 
 
 def test_the_hash_does_not_depend_on_the_progress_of_a_compaction():

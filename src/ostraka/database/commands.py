@@ -588,6 +588,10 @@ class ReadStatus(msgspec.Struct, frozen=True, gc=False):
     """Read the database's revisions, version and alarms. Answer: `DatabaseStatus`."""
 
 
+class ReadEarlierCompaction(msgspec.Struct, frozen=True, gc=False):
+    """Read the compacted revision before the last compaction, or the present one if this instance has seen none."""
+
+
 class AwaitsRevision(msgspec.Struct, frozen=True, gc=False):
     """Ask if the cluster was restored, and still needs its `RaiseRevision`. Answer: a bool."""
 

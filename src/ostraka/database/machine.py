@@ -78,6 +78,7 @@ from ostraka.database.commands import (
     Range,
     ReadApplication,
     ReadCurrent,
+    ReadEarlierCompaction,
     ReadFirstRevision,
     ReadHistory,
     ReadStatus,
@@ -220,6 +221,7 @@ class Database:
         row = table.get(STATE_KEY)
         self._state = DatabaseState() if row is None else decode_state(row)
         self._require_supported(self._state.cluster_version)
+        self._earlier_compaction: int = self._state.compact_revision
         self._sessions, self._digest = Sessions(self._tracked), StateDigest(self._tracked)
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
         self._alarms = Alarms(self._tracked)
@@ -295,6 +297,8 @@ class Database:
                 )
             case ReadAuth():
                 return self._auth
+            case ReadEarlierCompaction():
+                return self._earlier_compaction
             case AwaitsRevision():
                 return table.get(RESTORED_KEY) is not None
             case ListKeyspaces():
@@ -442,7 +446,7 @@ class Database:
         self._read_previous_values()
         start = compaction.sweep_start(state.compact_revision)
         state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
-        state.compact_revision = command.revision
+        self._earlier_compaction, state.compact_revision = state.compact_revision, command.revision
         return CompactDone(state.revision)
 
     def _read_previous_values(self) -> None:

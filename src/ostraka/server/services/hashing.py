@@ -1,20 +1,19 @@
-"""Hashes of the state, to compare members: HashKV covers the keys' history, Hash all replicated rows.
+"""Hashes of the state, to compare members: HashKV covers the keys at a revision, Hash all replicated rows.
 
 A hash reads all rows in small pieces, over a pinned view of the state. HashKV first waits until the compacted rows are
-removed. So its result depends on the two revisions alone, not on a member's progress with the removal.
+removed. So its result does not depend on a member's progress with the removal.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 from zlib import crc32
 
 from ostraka.api import etcd
-from ostraka.api.packing import Packer
-from ostraka.database.commands import DatabaseStatus, ReadStatus, Sweep, encode
+from ostraka.database.commands import DatabaseStatus, ReadEarlierCompaction, ReadStatus, Sweep, encode
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
-from ostraka.database.mvcc import encode_change_id
+from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
 from ostraka.model.requests import Request
 from ostraka.server.services.calls import PendingCall, Tally, finish, parse_request, refuse
@@ -24,11 +23,15 @@ from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refu
 from ostraka.transport.http2.server import Router, ServerCall
 
 ROWS_PER_TURN: Final = 500
-"""Maximum number of rows that one hash reads in a turn of the loop. This takes about a millisecond."""
+"""Maximum number of rows that one hash reads in a turn of the loop. This takes a few milliseconds."""
 
 MAX_CONCURRENT_HASHES: Final = 4
 """Maximum number of hashes that are computed at the same time. Each pins a view of the table."""
 
+Add = Callable[[int, Pair, Pinned], int]
+"""Adds a row of a pinned view to a hash."""
+
+_KEYS_HASH_VERSION: Final = 12  # Below this cluster version, HashKV covers the remaining history, as older members do.
 _HASH: Final = "/etcdserverpb.Maintenance/Hash"
 _HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
 
@@ -55,10 +58,10 @@ class Hashing:
                 refuse(call, self._hash, SERVER_STOPPED)
                 return
             packed = self.member.packer.header(overview.revision)
-            self.hash_rows(call, self._hash, (b"\x01", None), lambda crc: packed + _hash_field(crc))
+            self.hash_rows(call, self._hash, (b"\x01", None), _add_row, lambda crc: packed + _hash_field(crc))
 
     def hash_kv(self, call: ServerCall, message: bytes) -> None:
-        """Hash the history up to a revision, without its compacted part."""
+        """Hash the keys at a revision."""
         ask = parse_request(self.member, self._hash_kv, call, etcd.HashKVRequest, message)
         if ask is not None:
             _HashKV(self, call, ask.revision).hash_when_swept()
@@ -68,8 +71,8 @@ class Hashing:
         """The counts of HashKV."""
         return self._hash_kv
 
-    def hash_rows(self, call: ServerCall, tally: Tally, rows: tuple[bytes, bytes | None], pack: Any) -> None:
-        """Hash the rows between these two keys, and answer with `pack(hash)`."""
+    def hash_rows(self, call: ServerCall, tally: Tally, rows: tuple[bytes, bytes | None], add: Add, pack: Any) -> None:
+        """Hash the rows between these two keys with `add`, and answer with `pack(hash)`."""
         if self.running >= MAX_CONCURRENT_HASHES:
             refuse(call, tally, TOO_MANY_REQUESTS)
             return
@@ -80,7 +83,7 @@ class Hashing:
             refuse(call, tally, SERVER_STOPPED)
             return
         self.running += 1
-        _RunningHash(self, call, tally, pinned, pinned.scan(*rows), pack).read_rows()
+        _RunningHash(self, call, tally, pinned, pinned.scan(*rows), add, pack).read_rows()
 
 
 class _HashKV(PendingCall):
@@ -111,10 +114,17 @@ class _HashKV(PendingCall):
             return
         revision, packer = self.revision or overview.revision, self.member.packer
 
-        def pack(crc: int) -> bytes:
-            return _kv_response(packer, overview, revision, crc)
+        add, compacted = _add_row, overview.compact_revision
+        if overview.cluster_version >= _KEYS_HASH_VERSION:
+            add = _add_change
+            if self.revision == compacted:  # As in etcd, the whole reply is the same as before that compaction.
+                compacted = self.member.query(ReadEarlierCompaction())
 
-        self.hashing.hash_rows(self.call, self.tally, (b"h", b"h" + encode_change_id(revision + 1, 0)), pack)
+        def pack(crc: int) -> bytes:
+            response = etcd.HashKVResponse(hash=crc, compact_revision=compacted, hash_revision=revision)
+            return packer.header(overview.revision) + bytes(response.SerializeToString())
+
+        self.hashing.hash_rows(self.call, self.tally, (b"h", b"h" + encode_change_id(revision + 1, 0)), add, pack)
 
     def _objection(self, overview: DatabaseStatus) -> Refusal | None:
         if self.revision > overview.revision:
@@ -128,13 +138,21 @@ class _RunningHash:
     """One hash that is being computed."""
 
     def __init__(
-        self, hashing: Hashing, call: ServerCall, tally: Tally, pinned: Pinned, rows: Iterator[Pair], pack: Any
+        self,
+        hashing: Hashing,
+        call: ServerCall,
+        tally: Tally,
+        pinned: Pinned,
+        rows: Iterator[Pair],
+        add: Add,
+        pack: Any,
     ) -> None:
         self.hashing: Final = hashing
         self.call: Final = call
         self.tally: Final = tally
         self.pinned: Final = pinned
         self.rows: Final = rows
+        self.add: Final = add
         self.pack: Final = pack
         self.crc = 0
 
@@ -147,8 +165,7 @@ class _RunningHash:
             return
         try:
             for _ in range(ROWS_PER_TURN):
-                key, row = next(self.rows)
-                crc = crc32(row, crc32(key, crc))
+                crc = self.add(crc, next(self.rows), self.pinned)
         except StopIteration:
             self._end()
             finish(self.call, self.tally, self.pack(crc))
@@ -169,6 +186,19 @@ def _hash_field(crc: int) -> bytes:
     return bytes(etcd.HashResponse(hash=crc).SerializeToString())
 
 
-def _kv_response(packer: Packer, overview: DatabaseStatus, revision: int, crc: int) -> bytes:
-    response = etcd.HashKVResponse(hash=crc, compact_revision=overview.compact_revision, hash_revision=revision)
-    return packer.header(overview.revision) + bytes(response.SerializeToString())
+def _add_row(crc: int, row: Pair, pinned: Pinned) -> int:
+    return crc32(row[1], crc32(row[0], crc))
+
+
+def _add_change(crc: int, row: Pair, pinned: Pinned) -> int:
+    """Add the hash of a change, and subtract that of the version that it has replaced.
+
+    So the sum is that of the newest versions, whether or not a compaction has removed the older ones.
+    """
+    version = decode_pair(row[1]).version
+    if version:
+        crc += _add_row(0, row, pinned)
+    if version != 1:
+        key = b"h" + linked_change(row[1])
+        crc -= sum([_add_row(0, replaced, pinned) for replaced in pinned.scan(key, key + b"\0")])
+    return crc % (1 << 32)

@@ -86,6 +86,9 @@ class ScriptedHost:
         self.time += duration
         self.turn()
 
+    def commit_tables(self) -> None:
+        """Do nothing: the scripted group commits each entry."""
+
     def flush(self, done: Callable[[], None]) -> None:
         self.call_soon(done)
 

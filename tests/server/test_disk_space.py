@@ -119,6 +119,18 @@ def test_a_disarmed_alarm_is_raised_again_while_the_disk_is_full():
     assert scene.alarms == [ME]
 
 
+def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():
+    scene = Scene(quota=1000)
+    scene.used = 500
+    scene.settle()
+    assert scene.world.refused(PUT, etcd.PutRequest(key=b"k", value=bytes(600))) == NO_SPACE
+    for used, alarms in ((500, [ME]), (400, [])):
+        scene.used = used
+        scene.settle()
+        scene.settle()
+        assert scene.alarms == alarms
+
+
 def test_a_quota_acts_like_a_smaller_disk(caplog):
     scene = Scene(quota=1000)
     scene.used = 1001

@@ -501,10 +501,11 @@ class Host:
     def commit_later(self, driver: Driver) -> None:
         """Write a replica's changes to the store a little later: fewer and larger batches cost less."""
         if not self._to_commit:
-            self.clock.call_at(self.clock.now() + COMMIT_INTERVAL, self._commit_tables)
+            self.clock.call_at(self.clock.now() + COMMIT_INTERVAL, self.commit_tables)
         self._to_commit[driver.id] = driver
 
-    def _commit_tables(self) -> None:
+    def commit_tables(self) -> None:
+        """Write all changes that wait for it to the store now."""
         drivers, self._to_commit = self._to_commit, {}
         for driver in drivers.values():
             self.attempt(driver.commit_table)

@@ -51,6 +51,7 @@ class LiveData:
         self._run: Final = run
         self._ranges: Final[dict[bytes, _Range]] = {}  # By the start of each range.
         self._has_deleted_range = False
+        self._totals = -1, 0, 0  # The version of the files, and their `_sizes` in all families.
         self.closing = False
 
     def range_deleted(self) -> None:
@@ -69,6 +70,14 @@ class LiveData:
             found.version = version
             self._measure(found, start, stop)
         return max(found.file_bytes - found.dead_bytes, 0)
+
+    def uncompressed(self, size: int) -> int:
+        """The size without compression of the rows that take this size in the files."""
+        if self._totals[0] != (version := self._version()):
+            sizes = [_sizes(family) for family in self._families.all()]
+            self._totals = version, sum([files for files, _ in sizes]), sum([rows for _, rows in sizes])
+        _, files, rows = self._totals
+        return rows * min(size, files) // max(files, 1)
 
     def _measure(self, found: _Range, start: bytes, stop: bytes) -> None:
         everything = self._families.common.live_files()
@@ -100,7 +109,8 @@ class LiveData:
         else:  # These files don't overlap, and have most of the data.
             considered, read = last, last[:: -(-len(last) // MAX_READ_FILES)]
             ranges = [(file["start_key"], file["end_key"]) for file in read]
-        live = sum([self._read(family, first, last_key) for first, last_key in ranges]) * _compression(family)
+        file_bytes, row_bytes = _sizes(family)
+        live = sum([self._read(family, first, last_key) for first, last_key in ranges]) * file_bytes / max(row_bytes, 1)
         dead = max(0.0, 1 - live / sum([file["size"] for file in read]))
         return int(dead * sum([file["size"] for file in considered]))
 
@@ -120,8 +130,8 @@ class LiveData:
         return found
 
 
-def _compression(family: Any) -> float:
-    """The size of a family's files, as a fraction of the size of their rows without compression."""
+def _sizes(family: Any) -> tuple[int, int]:
+    """The size of a family's files, and that of their rows without compression."""
     properties = family.property_value("rocksdb.aggregated-table-properties") or ""
     sizes = [int(size) for size in re.findall(r"raw (?:key|value) size=(\d+)", properties)]
-    return int(family.property_int_value("rocksdb.total-sst-files-size") or 0) / max(sum(sizes), 1)
+    return int(family.property_int_value("rocksdb.total-sst-files-size") or 0), sum(sizes)

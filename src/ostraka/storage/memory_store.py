@@ -82,6 +82,12 @@ class MemoryStore:
     def live_size(self, prefix: bytes) -> int:
         return sum(len(key) + len(value) for key, value in self.items(prefix, successor(prefix), False))
 
+    def uncompressed_size(self, live_size: int) -> int:
+        return live_size
+
+    def unflushed_size(self) -> int:
+        return 0  # `live_size` includes them.
+
     def stalled(self) -> bool:
         return False
 

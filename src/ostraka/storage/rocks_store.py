@@ -127,6 +127,7 @@ class RocksStore(RocksReader):
         self._post: Final = post
         self._observe: Final = observe
         self._most_unflushed: Final = 4 * memtable
+        self._written = self._flushed = 0  # Bytes of all commits, and of those before the last flush.
         self._has_room = False  # True after `stalled` has returned False, until the next write.
         options: Any = rocksdict.WriteOptions()  # rocksdict's stub declares the property as a method.
         options.disable_wal = True
@@ -232,6 +233,13 @@ class RocksStore(RocksReader):
     def live_size(self, prefix: bytes) -> int:
         return self._rewriting.live_data.size(prefix, successor(prefix))
 
+    def uncompressed_size(self, live_size: int) -> int:
+        return self._rewriting.live_data.uncompressed(live_size)
+
+    def unflushed_size(self) -> int:
+        # The memtables have a minimum size, and RocksDB may flush them by itself.
+        return min(self._written - self._flushed, self._rewriting.unflushed())
+
     def stalled(self) -> bool:
         if not self._has_room:
             self._has_room = self._rewriting.unflushed() <= self._most_unflushed and not self._rewriting.is_behind()
@@ -262,6 +270,7 @@ class RocksStore(RocksReader):
             else:
                 writes.put(key, value, handle_of(key))
         self._has_room = False
+        self._written += writes.size_in_bytes()
         try:
             self._families.common.write(writes, self._options)
         except Exception as error:
@@ -293,7 +302,9 @@ class RocksStore(RocksReader):
 
     def _flush_db(self) -> None:
         try:
+            written = self._written
             self._families.flush()
+            self._flushed = written
             if self._delays_compactions:
                 self._families.common.set_options({"disable_auto_compactions": "false"})
                 self._delays_compactions = False

@@ -83,6 +83,12 @@ class Store(Protocol):
     def live_size(self, prefix: bytes) -> int:
         """Approximate size in bytes of the files with the prefix's rows."""
 
+    def uncompressed_size(self, live_size: int) -> int:
+        """Approximate size in bytes of the rows that take this `live_size` in the files, without compression."""
+
+    def unflushed_size(self) -> int:
+        """Approximate size in bytes of the commits that are in no file yet."""
+
     def stalled(self) -> bool:
         """True if so much data waits to be flushed, or on a very small disk to be compacted, that writes should wait.
 

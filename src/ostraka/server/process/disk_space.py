@@ -42,6 +42,7 @@ MIN_CHECK_INTERVAL: Final[Duration] = SECOND // 50  # The same on small volumes,
 _ZEROS: Final = bytes(1 << 20)
 _CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
 _QUOTA_RECOVERY_RATIO: Final = 0.9  # Fraction of the quota below which a member has space again.
+_FLUSHES_PER_QUOTA: Final = 16  # Unflushed data includes overwritten rows. So only this part of the quota may wait.
 
 log = logging.getLogger("ostraka.server")
 
@@ -91,11 +92,15 @@ class DiskSpaceMonitor:
         self._alarm_pending = False
         self._must_return_space = False  # True from the time when the disk was full until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
+        self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
+        self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
+        self._flushing = False
         self._sweeping = False  # True while a `Sweep` is proposed.
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
         self._member.group.observers.append(self._applied)
+        self._member.check_quota = self._check_request
         self._check_regularly()
 
     def _check_regularly(self) -> None:
@@ -111,6 +116,17 @@ class DiskSpaceMonitor:
             self._applied_bytes = 0
             self._member.host.clock.call_soon(self._check)
 
+    def _check_request(self, size: int) -> None:
+        """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""
+        member = self._member
+        member.host.commit_tables()
+        used = member.size_in_use()
+        if used + size > member.quota:
+            self._refused = size, used
+            self._check()
+        elif not member.pending_calls:  # All earlier requests are in the data, and may have added less than their size.
+            member.quota_room = member.quota - used
+
     def _check(self) -> None:
         """Update the alarm and the reserve."""
         member = self._member
@@ -120,6 +136,9 @@ class DiskSpaceMonitor:
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
         member.disk_headroom = max(self._free() - self._min_free, 0)
         said = member.id in overview.full_members
+        if self._was_raised and not said:  # A client may have cleared it.
+            self._refused = 0, 0
+        self._was_raised = said
         reason = self._why_full(said)
         # This member refuses puts at once. The others do so when they have applied the alarm.
         member.full_members = full if overview.puts_refused else (member.id,) if reason and not said else ()
@@ -191,17 +210,35 @@ class DiskSpaceMonitor:
         if free < needed:
             recovered = max(self._recovered_free, needed) >> 20
             return f"the disk has {max(free, 0) >> 20} MiB left: puts are refused until it has {recovered} MiB"
-        used = self._member.size_in_use() if quota else 0
-        if used > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
+        used = self._measure_quota() if quota else 0
+        wanted = self._refused[0]
+        if used + wanted > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
             return (
-                f"the data takes {used} bytes, and --quota-backend-bytes is {quota}: puts are refused until keys are "
-                "deleted, the history is compacted, and members are defragmented"
+                f"the data takes {used} bytes, a request needs {wanted} more, and --quota-backend-bytes is {quota}: "
+                "puts are refused until keys are deleted, the history is compacted, and members are defragmented"
             )
         return ""
+
+    def _measure_quota(self) -> int:
+        """Update the room in the quota. Returns the size of the data."""
+        member, host = self._member, self._member.host
+        used = member.size_in_use()
+        member.quota_room = member.quota - used
+        if used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Room was made.
+            self._refused = 0, 0
+        if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:
+            self._flushing = True
+            host.attempt(partial(host.flush, self._flushed))
+        return used
+
+    def _flushed(self) -> None:
+        self._flushing = False
 
     def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
         """Allow the next alarm. If this one failed, the next check raises it again."""
         self._alarm_pending = False
+        if error is None:
+            self._member.host.clock.call_soon(self._check)
 
 
 def free_bytes(directory: Path) -> int:

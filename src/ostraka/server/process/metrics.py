@@ -107,7 +107,7 @@ class NodeCollector(Collector):
         return self.member.id in self.member.group.meta.members.learners
 
     def _state(self) -> Iterator[Metric]:
-        size = self.member.state_size()
+        size = self.member.reported_size()
         yield _gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the table's files.", size)
         in_use = self.member.size_in_use()
         yield _gauge(

@@ -207,7 +207,7 @@ class Buckets:
                 _PermissionCheck(member, tally, call, lambda: _permission_error(member, name, call, ask), again).begin()
             elif len(message) > member.max_request_bytes:
                 refuse(call, tally, TOO_LARGE)
-            elif name == "Change" and member.full_members and _needs_space(ask.operation):
+            elif name == "Change" and _needs_space(ask.operation) and member.lacks_space(len(message)):
                 refuse(call, tally, _NO_SPACE, error=NoSpace.__name__)
             else:
                 _DataCall(member, tally, call, ask, make, pack).begin()

@@ -120,6 +120,7 @@ class KV:
             or len(message) > self._max_request_bytes
             or "hasleader" in call.head.metadata
             or member.full_members
+            or member.quota
             or member.is_learner
         ):
             refusal = self._put_refusal(call, command, message)
@@ -140,7 +141,7 @@ class KV:
             return NO_KEY
         if len(message) > self._max_request_bytes:
             return TOO_LARGE
-        return NO_SPACE if self.member.full_members else None
+        return NO_SPACE if self.member.lacks_space(len(message)) else None
 
     def range(self, call: ServerCall, message: bytes, wait: Wait | None = None) -> None:
         """Read one key or many.
@@ -258,10 +259,11 @@ class KV:
                 refuse(call, tally, (TOO_MANY_OPERATIONS.code, TOO_MANY_OPERATIONS.message), detail)
                 return None
             command = txn_of(ask)
-        refused = txn_error(command, self.member.max_txn_ops)
+        member = self.member
+        refused = txn_error(command, member.max_txn_ops)
         if refused is not None:
             refuse(call, tally, (refused.failure.code, refused.failure.message), refused.detail)
-        elif self.member.full_members and has_puts(command):
+        elif (member.full_members or member.quota) and has_puts(command) and member.lacks_space(len(message)):
             refuse(call, tally, NO_SPACE)
         else:
             return ask, command

@@ -101,7 +101,7 @@ class Maintenance:
         if overview is None:
             return SERVER_STOPPED
         status = member.group.status()
-        size = member.state_size()
+        size = member.reported_size()
         errors = [  # As in etcd, an unknown member is omitted.
             f"memberID:{each} alarm:{AlarmKind(kind).name} " if each else f"alarm:{AlarmKind(kind).name} "
             for kind, each in overview.alarms
@@ -155,7 +155,9 @@ class Maintenance:
         header, alarm = member.packer.header(overview.revision), (ask.alarm, ask.memberID)
         raises = ask.action == etcd.AlarmRequest.ACTIVATE
         if ask.action == etcd.AlarmRequest.GET:
-            finish(call, tally, header + _alarms([each for each in overview.alarms if ask.alarm in (0, each[0])]))
+            # A client whose put was just refused finds the alarm, even if that is not committed yet.
+            raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, each) for each in member.full_members]})
+            finish(call, tally, header + _alarms([each for each in raised if ask.alarm in (0, each[0])]))
         elif ask.action not in etcd.AlarmRequest.AlarmAction.values() or ask.alarm not in {0, *AlarmKind}:
             refuse(call, tally, _UNKNOWN_ALARM)
         elif not ask.alarm:

@@ -55,6 +55,8 @@ class Member:
         self.state_size: Final = state_size
         self.quota: Final = quota
         self.max_learners = 1
+        self.quota_room = quota  # Bytes that requests may still add. `DiskSpaceMonitor` sets it, and the next function.
+        self.check_quota: Callable[[int], None] = lambda size: None  # Raises the alarm if these bytes don't fit.
         self.internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
         self.disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
         self.ready = True  # True once this member has a state and is registered: then it serves clients.
@@ -148,10 +150,25 @@ class Member:
         self._leader_required.pop(call, None)
 
     def size_in_use(self) -> int:
-        """Bytes of the state's files that hold live data."""
+        """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
         keyspaces = self.keyspaces.live_size() if self.keyspaces is not None else 0
         buckets = self.buckets.live_size() if self.buckets is not None else 0
-        return min(self.state_size(), self.group.live_size() + keyspaces + buckets)
+        live, store = self.group.live_size() + keyspaces + buckets, self.host.store
+        return store.uncompressed_size(live) + store.unflushed_size() if self.quota else min(self.state_size(), live)
+
+    def reported_size(self) -> int:
+        """etcd's size of the database in bytes, which tools compare with the quota."""
+        return max(self.state_size(), self.size_in_use() if self.quota else 0)
+
+    def lacks_space(self, size: int) -> bool:
+        """True if a request that adds this many bytes must be refused. Otherwise they count for the quota."""
+        if self.quota and not self.full_members:
+            if size > self.quota_room:
+                self.check_quota(size)
+            if size > self.quota_room:
+                return True
+            self.quota_room -= size
+        return bool(self.full_members)
 
     def capacity(self) -> int:
         """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""

@@ -177,8 +177,10 @@ class Transactions:
             return INVALID_REVISION
         if 0 < ask.revision < keyspace.first_revision:
             return EARLIER_KEYSPACE
-        if self.member.full_members and any(isinstance(each, Write) and each.value is not None for each in ask.writes):
-            return NO_SPACE
+        if self.member.full_members or self.member.quota:
+            puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
+            if puts and self.member.lacks_space(sum([len(each.key) + len(each.value or b"") for each in puts])):
+                return NO_SPACE
         return None
 
     def _request_refusal(

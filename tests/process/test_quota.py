@@ -1,0 +1,69 @@
+"""The quota of a real member, as etcd's tests of the alarm use it."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.client import AsyncClient, Client
+from ostraka.errors import NoSpace
+
+pytestmark = pytest.mark.process
+MAINTENANCE = "/etcdserverpb.Maintenance/"
+
+
+def member(directory: Path, quota: int) -> Cluster:
+    return Cluster(directory, 1, command=SERVE, flags=("--quota-backend-bytes", str(quota)))
+
+
+def test_compressible_data_fills_the_quota_and_compaction_makes_room(tmp_path):
+    """The steps of etcd's TestAlarm."""
+    quota = 13 * 4096
+    with member(tmp_path, quota) as cluster:
+        cluster.start()
+        with Client(cluster.endpoints, timeout=30) as client:
+            for _ in range(2):
+                accepted = 0
+                with pytest.raises(NoSpace):
+                    while accepted < 100:
+                        revision = client.put("key", b"b" * 4096).revision
+                        accepted += 1
+                assert 3 <= accepted < 13
+                (alarm,) = client.call(MAINTENANCE + "Alarm", etcd.AlarmRequest()).alarms
+                status = client.call(MAINTENANCE + "Status", etcd.StatusRequest())
+                assert status.dbSize >= status.dbSizeInUse > accepted * 4096
+                with pytest.raises(NoSpace):
+                    client.put("small", "")
+                client.call("/etcdserverpb.KV/Compact", etcd.CompactionRequest(revision=revision, physical=True))
+                client.call(MAINTENANCE + "Defragment", etcd.DefragmentRequest())
+                disarm = etcd.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
+                client.call(MAINTENANCE + "Alarm", disarm)
+                client.put("small", "")
+
+
+def test_writes_that_come_together_do_not_exceed_the_quota(tmp_path):
+    async def write(endpoints: list[str]) -> list[object]:
+        async with AsyncClient(endpoints, timeout=30) as client:
+            puts = [client.put(f"{number}", bytes(100_000)) for number in range(60)]
+            return await asyncio.gather(*puts, return_exceptions=True)
+
+    with member(tmp_path, 1 << 20) as cluster:
+        cluster.start()
+        refused = sum(isinstance(each, NoSpace) for each in asyncio.run(write(cluster.endpoints)))
+        assert 50 <= refused <= 55
+
+
+def test_failed_transactions_do_not_fill_the_quota(tmp_path):
+    """Each is admitted with its size, but adds no data."""
+    compare = etcd.Compare(key=b"missing", target="VERSION", version=1)
+    put = etcd.RequestOp(request_put=etcd.PutRequest(key=b"k", value=bytes(10_000)))
+    with member(tmp_path, 100_000) as cluster:
+        cluster.start()
+        with Client(cluster.endpoints, timeout=30) as client:
+            for _ in range(50):
+                client.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(compare=[compare], success=[put]))
+            client.put("key", bytes(10_000))

@@ -16,13 +16,15 @@ OstrakaError
 │   ├── Refused          the request is invalid, or invalid in the present state of the database
 │   │   ├── Compacted, FutureRevision, KeyNotFound, DuplicateKey, TooManyOperations, TooLarge,
 │   │   │   LeaseNotFound, LeaseExists, PermissionDenied, Unauthenticated, NotSupported
-│   │   └── Lost         the lease, lock or leadership that the request depends on is lost
+│   │   └── NotOwner     `Lost`, and nothing was done
 │   └── Unavailable      no endpoint could be reached, so the request was not sent
 │       └── TlsError     the reason is a certificate, or http:// instead of https://
 ├── OutcomeUnknown       the request may have been executed
 │   ├── PartlyWritten    a bucket's write is on fewer replicas than requested
 │   ├── NoSpace          a member's disk is full, or the quota is exceeded
+│   ├── Interrupted      `Lost` after the first effects, as in a saga
 │   └── SessionExpired   the cluster no longer knows the session or the reply
+├── Lost                 a lease, lock or leadership is lost: always a `NotOwner` or an `Interrupted`
 ├── EventsLost           revisions were compacted before a watch got their events
 ├── StorageError         the data directory can't be used
 │   ├── Corruption       data on the disk is damaged
@@ -135,8 +137,12 @@ class NotSupported(Refused):
     """The server does not support this method."""
 
 
-class Lost(Refused):
-    """The lease, lock or leadership that the request depends on is lost."""
+class Lost(OstrakaError):
+    """The lease, lock or leadership that the request depends on is lost. The subclass shows if it was executed."""
+
+
+class NotOwner(Lost, Refused):
+    """The lease, lock or leadership that the request depends on is lost, so nothing was done."""
 
 
 class Unavailable(NotExecuted):
@@ -160,6 +166,10 @@ class NoSpace(OutcomeUnknown):
 
     etcd executes the write that exceeds the quota, and Ostraka does not.
     """
+
+
+class Interrupted(Lost, OutcomeUnknown):
+    """The lease, lock or leadership was lost during a call, which may have had effects before."""
 
 
 class SessionExpired(OutcomeUnknown):

@@ -89,6 +89,26 @@ async def test_a_release_wakes_only_one_waiting_client(endpoint: str, monkeypatc
         assert calls <= 2 * 20, f"{calls} calls for 20 acquisitions"
 
 
+async def test_locks_with_the_same_lease_exclude_each_other(endpoint: str) -> None:
+    async with AsyncClient([endpoint]) as client, client.lease(10) as lease:
+        log = []
+
+        async def work(number: int) -> None:
+            async with client.lock("shared", lease=lease) as lock:
+                log.append((number, lock.token))
+                assert await client.get(lock.key) is not None
+                log.append((number, lock.token))
+
+        async with client.lock("shared", lease=lease) as first:
+            with pytest.raises(TimeoutError):
+                await client.lock("shared", lease=lease).acquire(0.05)
+            assert await client.get(first.key) is not None, "a waiter must not delete the owner's key"
+            workers = asyncio.gather(*map(work, range(3)))
+        await workers
+        assert [number for number, _ in log] == [0, 0, 1, 1, 2, 2] and len({token for _, token in log}) == 3
+        assert await client.get(first.key) is None
+
+
 async def test_a_lock_is_lost_with_its_key_or_its_lease(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         async with client.lock("fragile", ttl=60) as lock:

@@ -6,6 +6,9 @@ import asyncio
 import signal
 import subprocess
 import sys
+import threading
+from dataclasses import dataclass
+from decimal import Decimal
 
 import msgspec
 import pytest
@@ -13,7 +16,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.lease import REVOKE
-from ostraka.errors import Lost, OutcomeUnknown, Undone
+from ostraka.errors import ConfigurationError, Lost, NotExecuted, OutcomeUnknown, Undone
 from ostraka.recipes import saga as sagas
 from ostraka.recipes.saga import Impossible, Saga
 
@@ -90,12 +93,12 @@ async def test_a_process_that_has_lost_its_lock_writes_nothing(endpoint):
     async with AsyncClient([endpoint]) as client:
         saga = trip(log)
 
-        async def lose_lock(step):
+        async def flight(step):
             await client.delete(prefix="saga-locks/")
             step.put("booked/late", "x")
 
         slow = Saga("trip")
-        slow.step(lose_lock)
+        slow.step(flight)
         with pytest.raises(Lost, match="another process"):
             await slow.run(client, "1", "ada")
         assert await booked(client) == []
@@ -155,6 +158,152 @@ async def test_progress_that_was_perhaps_saved_is_not_called_lost(endpoint, monk
         monkeypatch.setattr(type(client.txn()), "commit", lose_reply)
         with pytest.raises(Lost, match="may have been written"):
             await trip([]).run(client, "1", "ada")
+
+
+class Crash(BaseException):
+    """The end of a process in a step."""
+
+
+def saga_of(*steps, **options):
+    saga = Saga("trip", **options)
+    for each in steps:
+        saga.step(each)
+    return saga
+
+
+@dataclass
+class Receipt:
+    amount: Decimal
+
+
+async def test_a_resumed_run_sees_the_same_values_as_the_first_one(endpoint):
+    seen = []
+
+    async def pay(step):
+        step.data["paid"] = True
+        return Receipt(step.data["price"] * 2), {1: {"a"}}
+
+    async def ship(step):
+        seen.append(repr((step.data, step.results)))
+        step.data["price"] = "an attempt that fails changes nothing"
+        if len(seen) < 3:
+            raise Crash if len(seen) == 2 else ConnectionError
+
+    async with AsyncClient([endpoint]) as client:
+        with pytest.raises(Crash):
+            await saga_of(pay, ship).run(client, "1", {"price": Decimal(10)})
+        assert await saga_of(pay, ship).resume(client) == ["1"]
+        results = {"pay": (Receipt(Decimal(20)), {1: {"a"}})}
+        assert seen == [repr(({"price": Decimal(10), "paid": True}, results))] * 3
+        assert await saga_of(pay, ship).run(client, "1") == results | {"ship": None}
+
+
+async def test_a_record_of_the_last_release_gets_the_declared_types(endpoint):
+    async def pay(step) -> Receipt:
+        raise AssertionError
+
+    async def ship(step):
+        return step.data["price"] + step.results["pay"].amount
+
+    async with AsyncClient([endpoint]) as client:
+        record = '{"state":"running","data":{"price":"10"},"results":{"pay":{"amount":"2"}},"failure":"","change":"0"}'
+        await client.put("sagas/trip/1", record)
+        assert (await saga_of(pay, ship, data_type=dict[str, Decimal]).run(client, "1"))["ship"] == Decimal(12)
+
+
+UNSAVED = {
+    "no JSON": lambda step: object(),
+    "2 MB": lambda step: "x" * (2 << 20),
+    "one key twice": lambda step: [step.put("k", each) for each in "12"],
+    "too many keys": lambda step: [step.put(f"k{each}", "") for each in range(200)],
+    "no value": lambda step: step.put("k", 1),
+    "a long error with a surrogate": lambda step: {}["\ud800" * (1 << 20)],
+}
+
+
+@pytest.mark.parametrize("act", UNSAVED.values(), ids=UNSAVED)
+async def test_a_step_that_can_not_be_saved_is_undone(endpoint, act):
+    log = []
+    saga = Saga("trip", attempts=1)
+
+    @saga.step
+    async def pay(step):
+        log.append("pay")
+        return act(step)
+
+    pay.undo(lambda step: log.append("refund"))
+    async with AsyncClient([endpoint]) as client:
+        with pytest.raises(Undone, match="pay: "):
+            await saga.run(client, "1")
+        assert await saga.resume(client) == [] and log == ["pay", "refund"]
+
+
+async def test_data_that_leaves_no_room_for_a_failure_is_refused(endpoint):
+    log = []
+    async with AsyncClient([endpoint]) as client:
+        with pytest.raises(NotExecuted):
+            await trip(log).run(client, "1", "x" * ((3 << 19) - 500))
+        assert not log and await client.get("sagas/trip/1") is None
+
+
+@pytest.mark.parametrize("names", ["charge ship", "pay send", "ship pay", "check pay ship", "pay"])
+async def test_a_run_whose_record_does_not_fit_the_steps_is_refused(endpoint, names):
+    log = []
+
+    def named(name):
+        async def do(step):
+            log.append(name)
+            if log == ["pay", "ship"]:
+                raise Crash
+
+        do.__name__ = name
+        return do
+
+    async with AsyncClient([endpoint]) as client:
+        with pytest.raises(Crash):
+            await saga_of(named("pay"), named("ship")).run(client, "1")
+        with pytest.raises(ConfigurationError, match="has begun the steps pay, ship"):
+            await saga_of(*map(named, names.split())).run(client, "1")
+        await saga_of(*map(named, ["pay", "ship", "thank"])).run(client, "1")
+        assert log == ["pay", "ship", "ship", "thank"]
+
+
+async def test_attempts_end_with_the_lock(endpoint, monkeypatch):
+    monkeypatch.setattr(sagas, "FIRST_RETRY_PAUSE", 10.0)
+    log = []
+    async with AsyncClient([endpoint]) as client:
+
+        async def pay(step):
+            log.append("pay")
+            await client.delete(prefix="saga-locks/")
+            raise ConnectionError
+
+        with pytest.raises(Lost) as raised:
+            await saga_of(pay, attempts=2).run(client, "1")
+        assert log == ["pay"] and not isinstance(raised.value, NotExecuted)
+
+
+async def test_an_ordinary_function_runs_once_in_a_thread(endpoint):
+    threads = []
+
+    def pay(step):
+        threads.append(threading.current_thread())
+        return 1
+
+    def generate(step):
+        yield
+
+    async with AsyncClient([endpoint]) as client:
+        assert await saga_of(pay).run(client, "1") == {"pay": 1}
+    assert len(threads) == 1 and threads != [threading.current_thread()]
+    with pytest.raises(TypeError, match="never be executed"):
+        saga_of(generate)
+
+
+async def test_a_run_does_not_wait_for_one_with_a_longer_id(endpoint):
+    async with AsyncClient([endpoint]) as client, client.lock("saga-locks/trip/1/2"):
+        await client.put("sagas/trip/1", msgspec.json.encode(sagas.Progress(data="ada")))
+        assert await trip([]).resume(client) == ["1"]
 
 
 CRASHING = """

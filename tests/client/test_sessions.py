@@ -198,6 +198,19 @@ async def test_after_a_lost_request_an_evicted_session_leaves_the_outcome_unknow
         assert server.registered == 1
 
 
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        fails(Status.DATA_LOSS, "etcdserver: corrupt cluster"),
+        fails(Status.INVALID_ARGUMENT, "etcdserver: request is too large"),
+    ],
+)
+async def test_after_a_lost_request_one_members_refusal_leaves_the_outcome_unknown(refusal: Any) -> None:
+    async with Scripted(after(1, hang_up, refusal)) as server, AsyncClient([server.endpoint]) as client:
+        with pytest.raises(OutcomeUnknown):
+            await client.session().put("k")
+
+
 async def test_a_session_retries_a_write_until_its_deadline() -> None:
     async with Scripted(hang_up) as server, AsyncClient([server.endpoint]) as client, client.session() as session:
         with pytest.raises(OutcomeUnknown):

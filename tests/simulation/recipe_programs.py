@@ -8,10 +8,11 @@ To run one of them with many seeds:
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 from ostraka.client import Put
 from ostraka.database import commands
-from ostraka.errors import Lost
+from ostraka.errors import Lost, NotExecuted, Undone
 from ostraka.recipes import (
     AsyncBarrier,
     AsyncConfiguration,
@@ -24,6 +25,7 @@ from ostraka.recipes import (
     AsyncRegistry,
     AsyncSemaphore,
 )
+from ostraka.recipes.saga import Impossible, Saga
 from ostraka.simulation.workloads.locks import Resource
 from ostraka.simulation.workloads.programs import Programs
 
@@ -245,6 +247,61 @@ class Registering(Recipe):
                 await asyncio.sleep(self.dice.random() / 10)
             while registration.key in web.pairs:
                 await asyncio.sleep(0.01)
+
+
+class SharingLease(Recipe):
+    """Each program has two tasks, whose locks have one lease."""
+
+    async def program(self, client, number):
+        async def work(task):
+            async with client.lock("lock", lease=lease) as lock:
+                self.acquired((number, task), lock)
+                await self.use(number, lock)
+
+        async with client.lease(TTL) as lease:
+            for error in await asyncio.gather(work(1), work(2), return_exceptions=True):
+                if error is not None:
+                    raise error
+
+
+class Ordering(Recipe):
+    """Sagas pay and ship. A run that was not executed has paid nothing, and each write happens once."""
+
+    def __init__(self, world, dice):
+        super().__init__(world, dice)
+        self.saga, self.number, self.paid, self.refused = Saga("order", ttl=TTL), 0, set(), set()
+
+        @self.saga.step
+        async def pay(step):
+            self.paid.add(step.data)
+            step.put(f"paid/{step.data}", "")
+
+        @pay.undo
+        async def refund(step):
+            step.delete(f"paid/{step.data}")
+
+        @self.saga.step
+        async def ship(step):
+            await asyncio.sleep(self.dice.random() / 8)
+            if step.data % 3 == 0:
+                raise Impossible("sold out")
+
+    async def program(self, client, number):
+        with contextlib.suppress(ExceptionGroup):
+            await self.saga.resume(client)
+        self.number = order = self.number + 1
+        try:
+            await self.saga.run(client, str(order), order)
+            self.results += 1
+        except Undone:
+            assert await client.get(f"paid/{order}") is None
+        except NotExecuted:
+            self.refused.add(order)
+
+    def check(self):
+        super().check()
+        assert not self.refused & self.paid, f"not executed, but paid: {self.refused & self.paid}"
+        assert all(pair.version == 1 for pair in self.pairs(b"paid/").values()), "a payment was written twice"
 
 
 PROGRAMS = [

@@ -19,14 +19,13 @@ from ostraka.api.services import METHODS
 from ostraka.client.endpoints import Endpoint, Endpoints
 from ostraka.client.levels import Level
 from ostraka.client.login import AUTHENTICATE, Login, Tokens, explain
-from ostraka.client.outcomes import error_of, is_retryable
+from ostraka.client.outcomes import error_of, is_about_one_attempt, is_retryable
 from ostraka.errors import (
     NotExecuted,
     NotLeader,
     NotSupported,
     OstrakaError,
     OutcomeUnknown,
-    Overloaded,
     PermissionDenied,
     TlsError,
     Unauthenticated,
@@ -79,8 +78,6 @@ now: Callable[[], Instant] = time.monotonic_ns
 
 secrets: Final = SystemRandom()
 """A source of unguessable numbers. The module `secrets` has one, too, but it also loads hashlib and hmac."""
-
-_REFUSED_BEFORE_EXECUTION: Final = (Overloaded, NotSupported, Unauthenticated, PermissionDenied)
 
 
 class StreamCall(Protocol):
@@ -224,7 +221,7 @@ class Calls:
             if not outcome.answered or isinstance(error, NotLeader):
                 endpoint.report_failure(loop.time(), loop.time() - began)
             if not is_retryable(error) and not tokens.renew(error):
-                if unknown is not None and isinstance(error, _REFUSED_BEFORE_EXECUTION):
+                if unknown is not None and is_about_one_attempt(error):
                     raise unknown  # An earlier attempt may still have been executed.
                 raise explain(error, self.login, path, request) from unknown
             if isinstance(error, OutcomeUnknown):

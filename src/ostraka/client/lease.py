@@ -20,7 +20,8 @@ from typing import Final, Self
 
 from ostraka.api import etcd
 from ostraka.client.calls import KEEP_ALIVE, Calls, secrets
-from ostraka.errors import LeaseExists, LeaseNotFound, Lost, OstrakaError
+from ostraka.client.outcomes import after_effect
+from ostraka.errors import LeaseExists, LeaseNotFound, NotOwner, OstrakaError
 
 GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
@@ -106,21 +107,26 @@ class AsyncLease:
         self.id: Final = number or secrets.getrandbits(62) + 1
         self.ttl = ttl  # Seconds; the server may change it when it grants the lease.
         self.lost = AsyncLoss()
+        # Locks of the same name have the same key with this lease. For each key: its users, of which the first has it.
+        self._key_users: Final[dict[bytes, list[asyncio.Event]]] = {}
         self._calls: Final = calls
         self._renewed = 0.0  # The time when the last successful renewal was sent, by `clock`.
         self._renewing: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
         if self._renewing is not None:
-            raise Lost("this lease was already granted: create a new one")
+            raise NotOwner("this lease was already granted: create a new one")
         sent = clock()
         try:
             request = etcd.LeaseGrantRequest(TTL=self.ttl, ID=self.id)
             reply = await self._calls.unary(GRANT, request, repeatable=True)
             self._extend(sent, reply.TTL)
         except LeaseExists as error:
-            if error.__cause__ is None or not await self._renew():  # The lease belongs to another client.
+            if error.__cause__ is None:  # The lease belongs to another client.
                 raise
+            with after_effect("the lease was granted, and ends by itself"):
+                if not await self._renew():
+                    raise
         self._renewing = self._calls.in_background(self._keep_alive())
         return self
 
@@ -136,6 +142,21 @@ class AsyncLease:
             await asyncio.wait([self._renewing])
         with contextlib.suppress(LeaseNotFound):
             await self._calls.unary(REVOKE, etcd.LeaseRevokeRequest(ID=self.id), timeout, repeatable=True)
+
+    def _queue_for(self, key: bytes) -> asyncio.Event:
+        """Queue for the use of a key. The event is set when all earlier users have called `_pass_on`."""
+        users = self._key_users.setdefault(key, [])
+        users.append(asyncio.Event())
+        users[0].set()
+        return users[-1]
+
+    def _pass_on(self, key: bytes, turn: asyncio.Event) -> None:
+        users = self._key_users[key]
+        users.remove(turn)
+        if users:
+            users[0].set()
+        else:
+            del self._key_users[key]
 
     def _extend(self, sent: float, ttl: int) -> None:
         self.ttl = ttl

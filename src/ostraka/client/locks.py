@@ -6,7 +6,8 @@ Follows:  etcd's Go client (`clientv3/concurrency`), so that locks of both exclu
           the fencing token: each later owner has a larger one. A resource that refuses tokens lower than the highest
           one so far is protected from a former owner that has not noticed the loss of its lock. (Kleppmann, "How to do
           distributed locking")
-Departs:  an owner is notified of the loss, if its lease is lost or if another client deletes the key.
+Departs:  an owner is notified of the loss, if its lease is lost or if another client deletes the key. The queue
+          of `a` does not include the keys of `a/b`. Two locks with the same name and lease exclude each other.
 Evidence: tests/client/test_locks.py.
 """
 
@@ -14,23 +15,47 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Coroutine
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from functools import partial
 from os import getpid
 from socket import gethostname
 from typing import Any, Final, Self
+
+import msgspec
 
 from ostraka.client import results
 from ostraka.client.calls import Calls
 from ostraka.client.kv import RANGE, TXN
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss
 from ostraka.client.operations import CreateRevision, Delete, Get, Key, Put, Txn, as_bytes
-from ostraka.client.outcomes import is_retryable
+from ostraka.client.outcomes import is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.results import KeyValue, Order, RangeResult, SortBy, TxnResult
 from ostraka.client.watch import AsyncWatch, Event, create_request
-from ostraka.errors import EventsLost, Lost, NotExecuted, OstrakaError
+from ostraka.errors import EventsLost, Interrupted, NotExecuted, NotOwner, OstrakaError, OutcomeUnknown
 
 RETRY_PAUSE: Final = 0.1
 """Seconds before a failed call is retried."""
+LEASE_ID: Final = re.compile(rb"-?[0-9a-f]+")
+"""The end of a key in a queue, after the name and a slash."""
+
+
+def is_key_of(prefix: bytes, key: bytes, ending: re.Pattern[bytes] = LEASE_ID) -> bool:
+    """True if a key consists of this prefix and such an ending. Keys of longer names have the same prefix."""
+    return key.startswith(prefix) and ending.fullmatch(key, len(prefix)) is not None
+
+
+async def read_first(
+    read: Callable[[Get], Awaitable[RangeResult]], query: Get, belongs: Callable[[bytes], bool]
+) -> tuple[list[KeyValue], int]:
+    """The first `query.limit` pairs of a range whose keys pass `belongs`, and the present revision."""
+    wanted = query.limit
+    while True:
+        found = await read(query)
+        pairs = [pair for pair in found.kvs if belongs(pair.key)]
+        if len(pairs) >= wanted or not found.more:
+            return pairs[:wanted], found.revision
+        query = msgspec.structs.replace(query, limit=16 * query.limit)
 
 
 async def wait_for_event(
@@ -89,6 +114,7 @@ class AsyncQueuedKey:
         self._shared_lease: Final = lease
         self._lease: AsyncLease | None = None
         self._value = as_bytes(value)
+        self._turn: asyncio.Event | None = None  # With a shared lease: set when no other lock has the same key.
         self._enqueuing: asyncio.Task[None] | None = None
         self._loss_watch: asyncio.Task[None] | None = None
 
@@ -101,6 +127,10 @@ class AsyncQueuedKey:
     def _blockers(self) -> bytes:
         """The common prefix of the keys that block this one while they are older."""
         return self.prefix
+
+    def _blocks(self, key: bytes) -> bool:
+        """True if this key with the prefix `_blockers` belongs to this queue."""
+        return is_key_of(self._blockers, key)
 
     async def _acquire(self, timeout: float | None = None) -> None:
         revision = await self.wait_until_owner(self._timeout if timeout is None else timeout)
@@ -118,6 +148,12 @@ class AsyncQueuedKey:
                 if self._shared_lease is None:
                     await self._lease.__aenter__()
                 self.lost = AsyncLoss(self._lease.lost)
+                self.key = self.prefix + b"%x" % self._lease.id
+                if self._shared_lease is not None:
+                    self._turn = self._lease._queue_for(self.key)
+                    if not self._turn.is_set():
+                        await wait_for_any(self._turn.wait(), self.lost.wait())
+                        self._require_place()
                 self._enqueuing = asyncio.ensure_future(self._enqueue())
                 await asyncio.shield(self._enqueuing)
                 return await self._await_turn()
@@ -128,7 +164,6 @@ class AsyncQueuedKey:
     async def _enqueue(self) -> None:
         """Add the key to the queue, unless an earlier attempt has done it."""
         assert self._lease is not None, "the lease was granted before"
-        self.key = self.prefix + b"%x" % self._lease.id
         put = Put(self.key, self._value, self._lease.id)
         # Safe to repeat: the key has the id of the lease, so no other client uses it.
         done = await self._commit(Txn().when(CreateRevision(self.key) == 0).then(put).otherwise(Get(self.key)))
@@ -147,19 +182,23 @@ class AsyncQueuedKey:
             limit=2,
             order=Order.DESCEND,
             sort_by=SortBy.CREATE_REVISION,
+            keys_only=True,
             max_create_revision=self.token,
         )
         while True:
-            found = await self._read(own_and_previous)
-            ahead = [pair for pair in found.kvs if pair.key != self.key]
-            queue = found if self.key.startswith(self._blockers) else await self._read(Get(self.key))
-            if all(pair.key != self.key for pair in queue.kvs):
-                raise Lost(f"the key in the queue of {self.name!r} was deleted by another client")
-            if self.lost.is_set():
-                raise Lost(f"the place in the queue of {self.name!r} was lost: {self.lost.reason}")
+            pairs, revision = await read_first(self._read, own_and_previous, self._blocks)
+            ahead = [pair for pair in pairs if pair.key != self.key]
+            queue = pairs if self.key.startswith(self._blockers) else (await self._read(Get(self.key))).kvs
+            if all(pair.key != self.key for pair in queue):
+                raise NotOwner(f"the key in the queue of {self.name!r} was deleted by another client")
+            self._require_place()
             if not ahead:
-                return found.revision
-            await wait_for_any(wait_for_event(self._calls, found.revision, ahead[0].key), self.lost.wait())
+                return revision
+            await wait_for_any(wait_for_event(self._calls, revision, ahead[0].key), self.lost.wait())
+
+    def _require_place(self) -> None:
+        if self.lost.is_set():
+            raise NotOwner(f"the place in the queue of {self.name!r} was lost: {self.lost.reason}")
 
     async def _watch_for_loss(self, revision: int) -> None:
         """Set `lost` when the key is deleted or the lease is lost."""
@@ -192,26 +231,48 @@ class AsyncQueuedKey:
         """Delete the key. A lease that is not shared is revoked, or expires if that fails."""
         lease, self._lease = self._lease, None
         enqueuing, self._enqueuing = self._enqueuing, None
+        turn, self._turn = self._turn, None
         await self._stop_loss_watch()
         self.lost.set("it was released by its owner")
-        with contextlib.suppress(OstrakaError, TimeoutError):
-            async with asyncio.timeout(REVOKE_TIMEOUT):
-                if self._shared_lease is not None and enqueuing is not None:
-                    await enqueuing  # Otherwise the key could be added after its deletion, and block others.
-                    unchanged = CreateRevision(self.key) == self.token
-                    await self._commit(Txn().when(unchanged).then(Delete(self.key)))
-                elif self._shared_lease is None and lease is not None:
+        if lease is not None and self._shared_lease is None:
+            with contextlib.suppress(OstrakaError, TimeoutError):
+                async with asyncio.timeout(REVOKE_TIMEOUT):
                     await lease.revoke(REVOKE_TIMEOUT)
+        elif lease is not None and turn is not None:
+            key = self.key
+            if enqueuing is None or not self._calls.open:
+                lease._pass_on(key, turn)
+            else:
+                deleting = self._calls.in_background(self._delete_shared_key(lease, key, enqueuing))
+                deleting.add_done_callback(lambda _: lease._pass_on(key, turn))
+                await asyncio.wait([deleting], timeout=REVOKE_TIMEOUT)
         self.token = 0
+
+    async def _delete_shared_key(self, lease: AsyncLease, key: bytes, enqueuing: asyncio.Task[None]) -> None:
+        """Delete a key whose lease lives on. It blocks all others, so this is repeated as long as the lease lives."""
+        with contextlib.suppress(OstrakaError):
+            await enqueuing  # Otherwise the key could be added after its deletion.
+        token, self.token = self.token, 0
+        while True:
+            try:
+                token = token or sum(pair.create_revision for pair in (await self._read(Get(key))).kvs)
+                await self._commit(Txn().when(CreateRevision(key) == token).then(Delete(key)))
+                return
+            except OstrakaError as error:
+                if not is_temporary(error) or lease.lost.is_set() or self._calls.endpoints.closed:
+                    return
+            await asyncio.sleep(RETRY_PAUSE)
 
     async def _proclaim(self, value: bytes) -> None:
         """Change the value of the key. Raises Lost if the key was deleted."""
         assert self._lease is not None, "the lease was granted before"
-        put = Put(self.key, value, self._lease.id)
-        done = await self._commit(Txn().when(CreateRevision(self.key) == self.token).then(put))
-        if not done.succeeded:
+        txn = Txn().when(CreateRevision(self.key) == self.token).then(Put(self.key, value, self._lease.id))
+        reply, is_doubtful = await self._attempts(TXN, txn.message(), repeatable=False)
+        if not reply.succeeded:
             self.lost.set("its key was deleted by another client")
-            raise Lost(f"{self.name!r} is lost")
+            if is_doubtful:
+                raise Interrupted(f"{self.name!r} is lost, but its value may have been changed before")
+            raise NotOwner(f"{self.name!r} is lost")
         self._value = value
 
     async def _read(self, get: Get) -> RangeResult:
@@ -224,12 +285,22 @@ class AsyncQueuedKey:
 
     async def _retry(self, path: str, request: Any) -> Any:
         """Make a call that is safe to repeat, with retries until the lease is lost."""
+        return (await self._attempts(path, request, repeatable=True))[0]
+
+    async def _attempts(self, path: str, request: Any, repeatable: bool) -> tuple[Any, bool]:
+        """The reply, and True if an earlier attempt may have been executed. `repeatable` can hide such attempts."""
+        unknown: OutcomeUnknown | None = None
         while True:
             try:
-                return await self._calls.unary(path, request, repeatable=True)
+                return await self._calls.unary(path, request, repeatable=repeatable), unknown is not None
             except OstrakaError as error:
-                if not is_retryable(error) or self.lost.is_set() or self._calls.endpoints.closed:
+                goes_on = is_retryable(error) if unknown is None else is_temporary(error)
+                if not goes_on or self.lost.is_set() or self._calls.endpoints.closed:
+                    if unknown is not None and is_about_one_attempt(error):
+                        raise unknown from error
                     raise
+                if isinstance(error, OutcomeUnknown) and path == TXN:
+                    unknown = error
             await asyncio.sleep(RETRY_PAUSE)
 
 
@@ -283,7 +354,7 @@ class AsyncLeadership(AsyncQueuedKey):
     async def proclaim(self, value: Key) -> None:
         """Change the leader's value. Raises Lost if the leadership is lost."""
         if self._lease is None or self.lost.is_set():
-            raise Lost(f"the leadership of {self.name!r} is lost: {self.lost.reason}")
+            raise NotOwner(f"the leadership of {self.name!r} is lost: {self.lost.reason}")
         await self._proclaim(as_bytes(value))
 
     async def resign(self) -> None:
@@ -310,9 +381,13 @@ class AsyncElection:
 
     async def leader(self, timeout: float | None = None) -> KeyValue | None:
         """The leader's key with its value; its create revision is the fencing token. None: no leader."""
-        query = Get(prefix=self.name + b"/", limit=1, order=Order.ASCEND, sort_by=SortBy.CREATE_REVISION)
-        kvs = (await self._calls.unary(RANGE, query.message(), timeout, writes=False)).kvs
-        return results.key_value(kvs[0]) if kvs else None
+
+        async def read(query: Get) -> RangeResult:
+            return results.range_result(await self._calls.unary(RANGE, query.message(), timeout, writes=False))
+
+        oldest = Get(prefix=self.name + b"/", limit=1, order=Order.ASCEND, sort_by=SortBy.CREATE_REVISION)
+        pairs, _ = await read_first(read, oldest, partial(is_key_of, self.name + b"/"))
+        return pairs[0] if pairs else None
 
     def observe(self) -> AsyncObservation:
         """An iterator over the leader's key: first the present one, then each change of leader or value.

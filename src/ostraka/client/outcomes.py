@@ -7,6 +7,8 @@ Evidence: tests/client/test_outcomes.py.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from ostraka import errors
@@ -82,10 +84,41 @@ _RETRYABLE: Final = (
     OutcomeUnknown,
 )
 
+_ANSWERS: Final = (
+    errors.Compacted,
+    errors.FutureRevision,
+    errors.KeyNotFound,
+    errors.DuplicateKey,
+    errors.LeaseNotFound,
+    errors.LeaseExists,
+    errors.Conflict,
+)
+"""Errors that the database returns when it executes a request. Others may concern only one attempt, or one member."""
+
+
+def is_about_one_attempt(error: OstrakaError) -> bool:
+    """True if this error says "not executed", although an earlier attempt of the request may have been executed."""
+    return isinstance(error, NotExecuted) and not isinstance(error, _ANSWERS)
+
+
+@contextmanager
+def after_effect(effect: str) -> Iterator[None]:
+    """The later steps of a call that may have had this effect. NotExecuted becomes OutcomeUnknown in them."""
+    try:
+        yield
+    except NotExecuted as error:
+        kind = errors.Interrupted if isinstance(error, errors.Lost) else OutcomeUnknown
+        raise kind(f"{effect}. A later request has failed: {error}") from error
+
 
 def is_retryable(error: OstrakaError) -> bool:
     """True if another endpoint, or a later attempt, may succeed."""
     return type(error) in _RETRYABLE
+
+
+def is_temporary(error: OstrakaError) -> bool:
+    """True if work in the background should try again. Callers get these errors at once, unless `is_retryable`."""
+    return is_retryable(error) or isinstance(error, Overloaded | errors.TimedOut | errors.RecoveringLog)
 
 
 def error_of(endpoint: str, outcome: Outcome, writes: bool, size: int | None = None) -> OstrakaError:

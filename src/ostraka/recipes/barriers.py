@@ -13,9 +13,10 @@ import asyncio
 from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
-from ostraka.client.locks import AsyncQueuedKey, time_limit, wait_for_any, wait_for_event
+from ostraka.client.locks import AsyncQueuedKey, is_key_of, time_limit, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
-from ostraka.errors import Lost, OstrakaError, Refused
+from ostraka.client.outcomes import after_effect
+from ostraka.errors import NotOwner, OstrakaError, Refused
 from ostraka.recipes.base import WAIT_TIMEOUT
 
 
@@ -42,7 +43,8 @@ class AsyncBarrier:
         self._stop_watching()
         await self._client.txn().when(Version(self.name) == 0).then(Put(self.name)).commit()
         self.lost = AsyncLoss()
-        self._watching = self._client._calls.in_background(self._watch(self.lost))
+        with after_effect(f"the barrier {self.name!r} is closed"):
+            self._watching = self._client._calls.in_background(self._watch(self.lost))
 
     async def open(self) -> None:
         """Open the barrier: all clients pass."""
@@ -116,20 +118,28 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
             await self._release()
 
     async def _await_turn(self) -> int:
+        with after_effect(f"others may have counted this client at {self.name!r}, which has now left"):
+            revision, entered = await self._await_round()
+        if not revision:
+            raise Refused(f"{self.name!r} is for {self._clients} clients, and {entered} have entered")
+        return revision
+
+    async def _await_round(self) -> tuple[int, int]:
+        """Wait until the round begins. Returns the revision (0: this client is too many), and the number of clients."""
         while True:
             if self.lost.is_set():
-                raise Lost(f"the place at {self.name!r} was lost: {self.lost.reason}")
+                raise NotOwner(f"the place at {self.name!r} was lost: {self.lost.reason}")
             found = await self._read(Get(prefix=self.name + b"/"))
             opened = next((pair.create_revision for pair in found.kvs if pair.key == self._ready), 0)
-            waiting = sorted(pair.create_revision for pair in found.kvs if pair.key.startswith(self.prefix))
+            waiting = sorted(pair.create_revision for pair in found.kvs if is_key_of(self.prefix, pair.key))
             if self.token not in waiting:
-                raise Lost(f"the key of this client at {self.name!r} was deleted by another client")
+                raise NotOwner(f"the key of this client at {self.name!r} was deleted by another client")
             if opened > self.token or (not opened and len(waiting) >= self._clients):
                 if waiting.index(self.token) >= self._clients:
-                    raise Refused(f"{self.name!r} is for {self._clients} clients, and {len(waiting)} have entered")
+                    return 0, len(waiting)
                 if opened:
                     self._opened = opened
-                    return found.revision
+                    return found.revision, len(waiting)
                 await self._commit(Txn().when(Version(self._ready) == 0).then(Put(self._ready)))
             elif opened and waiting[0] > opened:
                 await self._end_round(opened)  # The clients of the last round have died.
@@ -141,27 +151,31 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
     async def leave(self) -> None:
         """Wait until all clients have left. Raises TimeoutError; after any error, this client has left."""
         try:
-            async with time_limit(self._timeout, self.name):
-                while remaining := await self._remaining():
-                    if remaining[0] != self.key:
-                        awaited = remaining[0]  # The oldest key is the last one to go.
-                        await self._stop_loss_watch()
-                        await self._commit(Txn().when(CreateRevision(self.key) == self.token).then(Delete(self.key)))
-                    elif len(remaining) > 1:
-                        awaited = remaining[-1]
-                    else:
-                        break
-                    await wait_for_event(self._calls, self._read_at, awaited)
-                await self._end_round(self._opened, Delete(self.key))
+            with after_effect(f"this client has left {self.name!r}, but others may still be there"):
+                async with time_limit(self._timeout, self.name):
+                    await self._await_others()
         finally:
             await self._release()
+
+    async def _await_others(self) -> None:
+        while remaining := await self._remaining():
+            if remaining[0] != self.key:
+                awaited = remaining[0]  # The oldest key is the last one to go.
+                await self._stop_loss_watch()
+                await self._commit(Txn().when(CreateRevision(self.key) == self.token).then(Delete(self.key)))
+            elif len(remaining) > 1:
+                awaited = remaining[-1]
+            else:
+                break
+            await wait_for_event(self._calls, self._read_at, awaited)
+        await self._end_round(self._opened, Delete(self.key))
 
     async def _remaining(self) -> list[bytes]:
         """The keys of this round's clients that have not left, the oldest first."""
         order, by = Order.ASCEND, SortBy.CREATE_REVISION
         found = await self._read(Get(prefix=self.prefix, order=order, sort_by=by, max_create_revision=self._opened))
         self._read_at = found.revision
-        return [pair.key for pair in found.kvs]
+        return [pair.key for pair in found.kvs if is_key_of(self.prefix, pair.key)]
 
     async def _end_round(self, opened: int, *operations: Delete) -> None:
         """Let the next round begin."""

@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from ostraka.client import AsyncClient, Txn, TxnResult
-from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.errors import NoSpace, NotExecuted, OutcomeUnknown
 
 WAIT_TIMEOUT: Final = 60.0
 """Default limit for each wait of a recipe, in seconds."""
@@ -25,11 +25,13 @@ async def commit(client: AsyncClient, txn: Txn, within: float = WAIT_TIMEOUT) ->
     while True:
         try:
             return await client.commit(txn), unknown is not None
+        except NoSpace:  # Repetitions would be refused, too.
+            raise
         except OutcomeUnknown as error:
             unknown = error
         except NotExecuted:
             if unknown is None:
                 raise
-        if loop.time() >= deadline:
+        if loop.time() >= deadline or client._calls.endpoints.closed:
             raise unknown
         await asyncio.sleep(RETRY_PAUSE)

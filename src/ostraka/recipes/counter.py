@@ -14,6 +14,7 @@ from typing import Final
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue, ModRevision, Put, Txn, Version
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
+from ostraka.client.outcomes import after_effect
 from ostraka.errors import EventsLost, OutcomeUnknown
 from ostraka.recipes.base import WAIT_TIMEOUT, commit
 
@@ -69,10 +70,12 @@ class AsyncCounter:
 
     async def _was_next_change(self, revision: int, change: str) -> bool:
         """True if the first change after this revision has this id."""
-        async with self._client.watch(self.name, start_revision=revision + 1) as watch:
-            try:
-                following = (await anext(watch)).revision
-                found = await self._client.get(self._changer, revision=following)
-            except EventsLost as error:
-                raise OutcomeUnknown(f"the counter {self.name!r} may have been changed: {error}") from error
+        effect = f"the counter {self.name!r} may have been changed"
+        with after_effect(effect):
+            async with self._client.watch(self.name, start_revision=revision + 1) as watch:
+                try:
+                    following = (await anext(watch)).revision
+                except EventsLost as error:
+                    raise OutcomeUnknown(f"{effect}: {error}") from error
+            found = await self._client.get(self._changer, revision=following)
         return found is not None and found.mod_revision == following and found.value == change.encode()

@@ -10,13 +10,16 @@ Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete, Get, Put, RangeResult, Txn, locks
-from ostraka.client.locks import wait_for_any, wait_for_event
+from ostraka.client.locks import is_key_of, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
-from ostraka.errors import Lost
+from ostraka.errors import NotOwner
 from ostraka.recipes.base import WAIT_TIMEOUT
+
+_READER_OR_WRITER: Final = re.compile(rb"(read/|write/)?-?[0-9a-f]+")
 
 
 class AsyncLock(locks.AsyncLock):
@@ -52,20 +55,26 @@ class AsyncReadWriteLock:
 
     def read(self) -> AsyncLock:
         """A lock that excludes writers. Enter or acquire it."""
-        return _PartOfLock(self._client, self.name + b"/read", self.name + b"/write/", self._ttl, self._timeout)
+        return _PartOfLock(self._client, self.name, b"/read", b"/write/", self._ttl, self._timeout)
 
     def write(self) -> AsyncLock:
         """A lock that excludes readers and other writers. Enter or acquire it."""
-        return _PartOfLock(self._client, self.name + b"/write", self.name + b"/", self._ttl, self._timeout)
+        return _PartOfLock(self._client, self.name, b"/write", b"/", self._ttl, self._timeout)
 
 
 class _PartOfLock(AsyncLock):
     """The read lock or the write lock of an `AsyncReadWriteLock`."""
 
-    def __init__(self, client: AsyncClient, name: bytes, blockers: bytes, ttl: int, timeout: float | None) -> None:
-        """`blockers`: the prefix of the older keys for which this lock waits."""
-        super().__init__(client, name, ttl=ttl, timeout=timeout)
-        self._blocking_prefix: Final = blockers
+    def __init__(
+        self, client: AsyncClient, name: bytes, part: bytes, blockers: bytes, ttl: int, timeout: float | None
+    ) -> None:
+        """`blockers`: after the name, the prefix of the older keys for which this lock waits."""
+        super().__init__(client, name + part, ttl=ttl, timeout=timeout)
+        self._whole: Final = name + b"/"
+        self._blocking_prefix: Final = name + blockers
+
+    def _blocks(self, key: bytes) -> bool:
+        return is_key_of(self._whole, key, _READER_OR_WRITER)
 
     @property
     def _blockers(self) -> bytes:
@@ -107,7 +116,7 @@ class AsyncSemaphore(AsyncLock):
                 await wait_for_any(slot_released, self.lost.wait())
             elif await self._take(free):
                 if self.lost.is_set():
-                    raise Lost(f"a slot of {self.name!r} was lost: {self.lost.reason}")
+                    raise NotOwner(f"a slot of {self.name!r} was lost: {self.lost.reason}")
                 return self.token
 
     async def _take(self, slot: bytes) -> bool:

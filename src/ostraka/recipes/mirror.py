@@ -19,7 +19,7 @@ import msgspec
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
-from ostraka.client.outcomes import is_retryable
+from ostraka.client.outcomes import is_temporary
 from ostraka.errors import Compacted, EventsLost, OstrakaError
 from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT
 
@@ -75,40 +75,50 @@ class AsyncMirror:
             revision = (await self._client.range(prefix=self.prefix, count_only=True)).revision
             try:
                 scan = self._client.scan(prefix=self.prefix, revision=revision)
-                return {pair.key: pair async for pair in scan}, revision
+                return {pair.key: pair async for pair in scan if self._belongs(pair)}, revision
             except Compacted:
                 continue
 
+    def _belongs(self, pair: KeyValue) -> bool:
+        """True if the copy should contain this pair with the prefix."""
+        return True
+
     async def _follow(self) -> None:
+        """Update the copy until the cluster refuses this, or the client is closed."""
         reason = "it is closed"
         try:
-            async with self._client.watch(prefix=self.prefix, start_revision=self.revision + 1) as watch:
-                read_at = self.revision  # The copy contains all changes up to this revision.
-                while True:
-                    try:
-                        async for event in watch:
-                            if event.revision > read_at:
-                                await self._change(event.key, event.kv if event.is_put else None, event.revision)
-                        return
-                    except EventsLost as error:
-                        log.warning("changes of %r are unknown: %s", self.prefix, error)
-                        read_at = await self._read_again()
+            while True:
+                try:
+                    await self._watch()
+                    return
+                except OstrakaError as error:
+                    if not is_temporary(error) or self._client._calls.endpoints.closed:
+                        raise
+                await asyncio.sleep(RETRY_PAUSE)
         except OstrakaError as error:
             reason = str(error)
             log.error("changes of %r are no longer followed: %s", self.prefix, error)
         finally:
             self.lost.set(reason)
 
+    async def _watch(self) -> None:
+        """Update the copy until an error. A watch raises errors only between revisions."""
+        read_at = self.revision  # The copy contains all changes up to this revision.
+        async with self._client.watch(prefix=self.prefix, start_revision=read_at + 1) as watch:
+            while True:
+                try:
+                    async for event in watch:
+                        pair = event.kv if event.is_put and self._belongs(event.kv) else None
+                        if event.revision > read_at and (pair is not None or event.key in self.pairs):
+                            await self._change(event.key, pair, event.revision)
+                    return
+                except EventsLost as error:
+                    log.warning("changes of %r are unknown: %s", self.prefix, error)
+                    read_at = await self._read_again()
+
     async def _read_again(self) -> int:
         """Read all pairs, report the differences, and return the revision."""
-        while True:
-            try:
-                pairs, revision = await self._read()
-                break
-            except OstrakaError as error:
-                if not is_retryable(error) or self._client._calls.endpoints.closed:
-                    raise
-            await asyncio.sleep(RETRY_PAUSE)
+        pairs, revision = await self._read()
         for key in sorted(self.pairs.keys() | pairs.keys()):
             if self.pairs.get(key) != pairs.get(key):
                 await self._change(key, pairs.get(key), revision, after_gap=True)
@@ -116,8 +126,10 @@ class AsyncMirror:
 
     async def _change(self, key: bytes, pair: KeyValue | None, revision: int, after_gap: bool = False) -> None:
         """Change the copy, and call the callback."""
-        previous = self.pairs.pop(key, None)
-        if pair is not None:
+        previous = self.pairs.get(key)
+        if pair is None:
+            del self.pairs[key]
+        else:  # In one step, because other threads read the copy.
             self.pairs[key] = pair
         self.revision = revision
         if self._on_change is None:

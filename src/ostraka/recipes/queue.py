@@ -4,6 +4,10 @@ A worker moves an item from the queue to a key of its own. When the work is done
 transaction with the results. Each worker has a key with a lease. If that key disappears, the oldest living worker moves
 the items back to their places.
 
+Two kinds of items can't be moved, and stay in the queue while a worker has them. If the item is too large for the
+transaction, the worker claims it with a key that has its lease. If the database is full, it writes nothing, so other
+workers may take the same item. Only the first `done` succeeds.
+
 Follows:  `recipe.Queue` of etcd's Go client, with the same keys, so that Go programs can add and take items. In Go, an
           item is lost if its worker dies.
 Departs:  items are ordered by the clock of the program that has added them, so that a returned item keeps its place. If
@@ -15,17 +19,35 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import re
 import secrets
 import time
+from collections.abc import Awaitable, Callable, Container
 from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, KeyValue, ModRevision, Put, Txn, Version
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
-from ostraka.client.locks import RETRY_PAUSE, AsyncLock, AsyncQueuedKey, time_limit, wait_for_any, wait_for_event
-from ostraka.client.operations import Key, Operation, ValueData, as_bytes
+from ostraka.client.locks import (
+    LEASE_ID,
+    RETRY_PAUSE,
+    AsyncLock,
+    AsyncQueuedKey,
+    is_key_of,
+    time_limit,
+    wait_for_any,
+    wait_for_event,
+)
+from ostraka.client.operations import Key, Operation, ValueData, as_bytes, prefix_end
 from ostraka.client.results import RangeResult
-from ostraka.errors import Lost, OstrakaError, OutcomeUnknown
+from ostraka.errors import Interrupted, Lost, NoSpace, NotOwner, OstrakaError, TooLarge
 from ostraka.recipes.base import WAIT_TIMEOUT, commit
+
+FULL_PAUSE: Final = 1.0  # Seconds between two attempts while the database is full.
+
+_ITEM: Final = re.compile(rb"\d+-[0-9a-f]{8}|\d{19}")  # The end of an item's key: of this module, or of Go.
+
+log = logging.getLogger("ostraka.recipes")
 
 
 class AsyncQueue:
@@ -48,6 +70,7 @@ class AsyncQueue:
         self._ttl: Final = ttl
         self._timeout: Final = timeout
         self._worker: _Worker | None = None
+        self._unclaimed: Final[dict[bytes, _Taken]] = {}  # The items that were taken from a full database, by key.
         self._taking: Final = asyncio.Lock()  # One task at a time takes an item.
 
     async def __aenter__(self) -> Self:
@@ -58,6 +81,12 @@ class AsyncQueue:
 
     async def close(self) -> None:
         """Take no more items. Those that are not done return to the queue."""
+        for taken in self._unclaimed.values():
+            taken.lost.set("its queue is closed")
+        self._unclaimed.clear()
+        await self._stop_worker()
+
+    async def _stop_worker(self) -> None:
         worker, self._worker = self._worker, None
         if worker is not None:
             await worker.stop()
@@ -78,22 +107,77 @@ class AsyncQueue:
         """Wait for an item, and take it."""
         async with self._taking:
             while True:
-                if self._worker is None or self._worker.lost.is_set():
-                    await self.close()
-                    self._worker = _Worker(self._client, self.name, self._ttl)
-                    await self._worker.start()
-                with contextlib.suppress(Lost):  # Then this worker has lost its lease, and begins again.
+                try:
+                    if self._worker is None or self._worker.lost.is_set():
+                        await self._stop_worker()
+                        self._worker = _Worker(self._client, self.name, self._ttl, self._unclaimed)
+                        await self._worker.start()
                     return await self._worker.take()
+                except Lost:  # This worker has lost its lease, and begins again.
+                    continue
+                except NoSpace:
+                    if (taken := await self._take_unclaimed()) is not None:
+                        return taken
+                await asyncio.sleep(FULL_PAUSE)
+
+    async def _take_unclaimed(self) -> _Taken | None:
+        """Take the first item without a write. None: there is none."""
+
+        async def read(query: Get) -> RangeResult:
+            return await self._client.range(query.key, query.end, limit=query.limit)
+
+        search = _Search(read, self.name, self._unclaimed)
+        while (pair := await search.next()) is not None:
+            if await self._client.get(_claim_of(self.name, pair)) is None:
+                log.warning("the database is full, so other workers of %r may take the same item", self.name)
+                self._unclaimed[pair.key] = taken = _Taken(None, pair, b"", search.revision)
+                return taken
+        return None
+
+
+class _Search:
+    """A search for the items of a queue, in their order. Other keys may have the same prefix."""
+
+    def __init__(self, read: Callable[[Get], Awaitable[RangeResult]], queue: bytes, skipped: Container[bytes]) -> None:
+        self.revision = 0  # That of the first read. Later changes may have been missed.
+        self._read: Final = read
+        self._prefix: Final = queue + b"/"
+        self._skipped: Final = skipped
+        self._start = self._prefix + b"0"
+
+    async def next(self) -> KeyValue | None:
+        """The next item; None after the last one."""
+        while True:
+            found = await self._read(Get(self._start, self._prefix + b":", limit=1))  # ":" follows the digits.
+            self.revision = self.revision or found.revision
+            if not found.kvs:
+                return None
+            [pair] = found.kvs
+            name, slash, _ = pair.key.removeprefix(self._prefix).partition(b"/")
+            self._start = prefix_end(self._prefix + name + slash) if slash else pair.key + b"\0"
+            if is_key_of(self._prefix, pair.key, _ITEM) and pair.key not in self._skipped:
+                return pair
 
 
 class _Taken:
-    """An item that a worker has taken."""
+    """An item that was taken. `worker` is None and `key` is empty if the database was full."""
 
-    def __init__(self, worker: _Worker, pair: KeyValue, key: bytes, token: int) -> None:
+    def __init__(self, worker: _Worker | None, pair: KeyValue, key: bytes, token: int, is_moved: bool = False) -> None:
         self.worker: Final = worker
         self.pair: Final = pair  # The item in the queue.
         self.key: Final = key  # The worker's key for this item.
         self.token: Final = token
+        self.is_moved: Final = is_moved  # False: the item is still in the queue.
+        self.lost: Final = AsyncLoss(worker.lost if worker else None)
+
+    def removal(self) -> Txn:
+        """A transaction that removes the item, if it is still held."""
+        txn = Txn()
+        if self.key:
+            txn = txn.when(CreateRevision(self.key) == self.token).then(Delete(self.key))
+        if not self.is_moved:
+            txn = txn.when(ModRevision(self.pair.key) == self.pair.mod_revision).then(Delete(self.pair.key))
+        return txn
 
 
 class AsyncItem:
@@ -124,11 +208,11 @@ class AsyncItem:
     async def wait(self, timeout: float | None = None) -> None:
         """Wait for the item. Raises TimeoutError after `timeout` seconds; None: that of the queue."""
         if self._taken is not None:
-            raise Lost("this item was already taken: call `take` for the next one")
+            raise NotOwner("this item was already taken: call `take` for the next one")
         async with time_limit(self._queue._timeout if timeout is None else timeout, self._queue.name):
             self._taken = taken = await self._queue._take()
         self.value, self.token = taken.pair.value, taken.token
-        self.lost = AsyncLoss(taken.worker.lost)
+        self.lost = taken.lost
 
     async def done(self, *operations: Operation) -> None:
         """Remove the item, and execute these operations in the same transaction.
@@ -138,31 +222,37 @@ class AsyncItem:
         """
         taken = self._held()
         worker = taken.worker
-        txn = Txn().when(CreateRevision(taken.key) == taken.token).then(Delete(taken.key), *operations)
-        result, doubtful = await commit(self._queue._client, txn.otherwise(Get(worker.key)))
+        txn = taken.removal().then(*operations)
+        result, doubtful = await commit(self._queue._client, txn.otherwise(Get(worker.key)) if worker else txn)
         self._end("it is done")
         if result.succeeded:
             return
-        alive = _range(result.responses[0]).kvs
-        if doubtful and alive and alive[0].create_revision == worker.token:
-            return  # Other programs don't touch the items of a living worker, so an earlier attempt was executed.
-        if doubtful:
-            raise OutcomeUnknown(f"an item of {self._queue.name!r} is done, or has returned to the queue")
-        raise Lost(f"an item of {self._queue.name!r} has returned to the queue, and nothing was done")
+        if not doubtful:
+            raise NotOwner(
+                f"an item of {self._queue.name!r} has returned to the queue, or another worker has it, and nothing was "
+                "done"
+            )
+        alive = _range(result.responses[0]).kvs if taken.is_moved else ()
+        if not (worker and alive and alive[0].create_revision == worker.token):
+            raise Interrupted(f"an item of {self._queue.name!r} is done, or has returned to the queue")
+        # Other programs don't touch the items of a living worker, so an earlier attempt was executed.
 
     async def give_back(self) -> None:
         """Put the item at the end of the queue. If the members can't be reached, this happens later."""
         taken = self._held()
         self._end("it was given back")
-        returning = taken.worker.return_item(taken, as_bytes(self._queue.item(b"").key))
-        await asyncio.wait([self._queue._client._calls.in_background(returning)], timeout=REVOKE_TIMEOUT)
+        if taken.worker is not None:
+            returning = taken.worker.return_item(taken, as_bytes(self._queue.item(b"").key))
+            await asyncio.wait([self._queue._client._calls.in_background(returning)], timeout=REVOKE_TIMEOUT)
 
     def _held(self) -> _Taken:
         if self._taken is None:
-            raise Lost("this item is not held: it was not taken yet, or is already done or given back")
+            raise NotOwner("this item is not held: it was not taken yet, or is already done or given back")
         return self._taken
 
     def _end(self, reason: str) -> None:
+        if self._taken is not None:
+            self._queue._unclaimed.pop(self._taken.pair.key, None)
         self._taken = None
         self.lost.set(reason)
 
@@ -170,14 +260,19 @@ class AsyncItem:
 class _Worker(AsyncQueuedKey):
     """A worker's key among those of all workers of a queue. The oldest worker returns the items of dead ones."""
 
-    def __init__(self, client: AsyncClient, queue: bytes, ttl: int) -> None:
+    def __init__(self, client: AsyncClient, queue: bytes, ttl: int, skipped: Container[bytes]) -> None:
+        """`skipped`: the keys of items that it must not take."""
         own = b"__" + queue  # Go's workers take every key that begins with the queue's name.
         super().__init__(client._calls, own + b"/workers", ttl, None)
+        self._queue: Final = queue
+        self._skipped: Final = skipped
         self._items: Final = queue + b"/"
+        self._claims: Final = own + b"/claims/"
+        self._searched_at = 0  # The revision at which the last search for an item has begun.
         self._taken: Final = own + b"/taken/"
         self._waiting: Final = own + b"/waiting"
         self._returning: asyncio.Task[None] | None = None
-        self._turn: Final = asyncio.Lock()  # Held while one caller takes an item: see `_take`.
+        self._taking: Final = asyncio.Lock()  # Held while one caller takes an item: see `_take`.
 
     async def start(self) -> None:
         await self._acquire()
@@ -200,19 +295,19 @@ class _Worker(AsyncQueuedKey):
             return taken
         async with AsyncLock(self._calls, self._waiting, self._ttl, self._own_lease):
             while True:
-                found = await self._read(Get(prefix=self._items, limit=1))
                 taken = await self._take_first()
                 if taken is not None:
                     return taken
                 if self.lost.is_set():
-                    raise Lost(f"this worker is lost: {self.lost.reason}")
-                added = wait_for_event(self._calls, found.revision, prefix=self._items, puts=True)
-                await wait_for_any(added, self.lost.wait())
+                    raise NotOwner(f"this worker is lost: {self.lost.reason}")
+                added = wait_for_event(self._calls, self._searched_at, prefix=self._items, puts=True)
+                returned = wait_for_event(self._calls, self._searched_at, prefix=self._claims)
+                await wait_for_any(added, returned, self.lost.wait())
 
     @property
     def _own_lease(self) -> AsyncLease:
         if self._lease is None:
-            raise Lost("the queue is closed")
+            raise NotOwner("the queue is closed")
         return self._lease
 
     async def _take_first(self) -> _Taken | None:
@@ -225,29 +320,45 @@ class _Worker(AsyncQueuedKey):
             raise
 
     async def _take_in_turn(self) -> _Taken | None:
-        async with self._turn:
-            while found := (await self._read(Get(prefix=self._items, limit=1))).kvs:
-                taken = await self._take(found[0])
+        async with self._taking:
+            search = _Search(self._read, self._queue, self._skipped)
+            while (pair := await search.next()) is not None:
+                key = self._taken + b"%x/" % self._own_lease.id + pair.key.removeprefix(self._items)
+                try:
+                    taken = await self._take(pair, key, is_moved=True)
+                except TooLarge:
+                    taken = await self._take(pair, _claim_of(self._queue, pair), is_moved=False)
                 if taken is not None:
                     return taken
+            self._searched_at = search.revision
         return None
 
-    async def _take(self, pair: KeyValue) -> _Taken | None:
-        """Take this item. None: another worker has it. Raises Lost if the lease is lost.
-
-        If this worker has it already, that was an earlier attempt of the same call, since no two calls overlap.
-        """
-        key = self._taken + b"%x/" % self._own_lease.id + pair.key.removeprefix(self._items)
-        alive, present = CreateRevision(self.key) == self.token, ModRevision(pair.key) == pair.mod_revision
-        move = Txn().when(alive, present).then(Delete(pair.key), Put(key, pair.value))
-        done = await self._commit(move.otherwise(Get(key), Get(self.key)))
-        if done.succeeded:
-            return _Taken(self, pair, key, done.revision)
-        own, worker = (_range(each).kvs for each in done.responses)
-        if not worker:
-            self.lost.set("its key was deleted by another client")
-            raise Lost(f"this worker is lost: {self.lost.reason}")
-        return _Taken(self, pair, key, own[0].create_revision) if own else None  # An earlier attempt was executed.
+    async def _take(self, pair: KeyValue, key: bytes, is_moved: bool) -> _Taken | None:
+        """Move or claim this item, with this key. None: another worker has it. Raises Lost if the lease is lost."""
+        mark = secrets.token_hex(8).encode()  # Distinguishes this claim from an earlier one of this worker.
+        txn = Txn().when(
+            CreateRevision(self.key) == self.token,
+            ModRevision(pair.key) == pair.mod_revision,
+            CreateRevision(_claim_of(self._queue, pair)) == 0,
+        )
+        put = Put(key, pair.value) if is_moved else Put(key, mark, self._own_lease.id)
+        try:
+            txn = txn.then(Delete(pair.key), put) if is_moved else txn.then(put)
+            done = await self._commit(txn.otherwise(Get(key), Get(self.key)))
+        except NoSpace:  # etcd executes the write that exceeds its quota, and an earlier attempt may have had space.
+            own = (await self._read(Get(key))).kvs
+            if not own:
+                raise
+        else:
+            if done.succeeded:
+                return _Taken(self, pair, key, done.revision, is_moved)
+            own, worker = (_range(each).kvs for each in done.responses)
+            if not worker:
+                self.lost.set("its key was deleted by another client")
+                raise NotOwner(f"this worker is lost: {self.lost.reason}")
+        if own and own[0].value == put.value:  # An earlier attempt of this call has done it: no two calls overlap.
+            return _Taken(self, pair, key, own[0].create_revision, is_moved)
+        return None
 
     async def _undo(self, taking: asyncio.Task[_Taken | None]) -> None:
         """Return an item whose caller was cancelled to its place."""
@@ -263,26 +374,39 @@ class _Worker(AsyncQueuedKey):
                 await super()._await_turn()
                 workers = await self._read(Get(prefix=self.prefix, keys_only=True))
                 alive = {pair.key.removeprefix(self.prefix) for pair in workers.kvs}
-                for pair in (await self._read(Get(prefix=self._taken))).kvs:
-                    worker = pair.key.removeprefix(self._taken).partition(b"/")[0]
-                    if worker not in alive:
-                        place = self._items + pair.key.removeprefix(self._taken).partition(b"/")[2]
+                for pair in (await self._read(Get(prefix=self._taken, keys_only=True))).kvs:
+                    worker, _, item = pair.key.removeprefix(self._taken).partition(b"/")
+                    if worker not in alive and LEASE_ID.fullmatch(worker):  # Other keys belong to other queues.
                         unchanged = CreateRevision(pair.key) == pair.create_revision
-                        dead = Version(self.prefix + worker) == 0
-                        await self._commit(Txn().when(unchanged, dead).then(Delete(pair.key), Put(place, pair.value)))
+                        txn = Txn().when(unchanged, Version(self.prefix + worker) == 0)
+                        for found in (await self._read(Get(pair.key))).kvs:
+                            await self._commit(txn.then(Delete(pair.key), Put(self._items + item, found.value)))
                 died = wait_for_event(self._calls, workers.revision, prefix=self.prefix)
                 await wait_for_any(died, self.lost.wait())
-            except OstrakaError:
-                await asyncio.sleep(RETRY_PAUSE)
+            except OstrakaError as error:
+                await asyncio.sleep(FULL_PAUSE if isinstance(error, NoSpace) else RETRY_PAUSE)
 
     async def return_item(self, taken: _Taken, place: bytes) -> None:
         """Move an item of this worker to a key in the queue.
 
         If this fails until the worker's lease is lost, another worker returns the item.
         """
-        unchanged = CreateRevision(taken.key) == taken.token
-        with contextlib.suppress(OstrakaError):
-            await self._commit(Txn().when(unchanged).then(Delete(taken.key), Put(place, taken.pair.value)))
+        txn = taken.removal().then(Put(place, taken.pair.value))
+        if not taken.is_moved:  # It keeps its place.
+            txn = Txn().when(CreateRevision(taken.key) == taken.token).then(Delete(taken.key))
+        while True:
+            try:
+                await self._commit(txn)
+                return
+            except OstrakaError:
+                if self.lost.is_set():
+                    return
+            await asyncio.sleep(FULL_PAUSE)
+
+
+def _claim_of(queue: bytes, pair: KeyValue) -> bytes:
+    """The key that exists while a worker has an item that is too large to move."""
+    return b"__" + queue + b"/claims" + pair.key.removeprefix(queue)
 
 
 def _range(response: object) -> RangeResult:

@@ -7,16 +7,20 @@ Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from typing import Any, Final
 
 import msgspec
 
-from ostraka.client import AsyncClient
+from ostraka.client import AsyncClient, KeyValue
 from ostraka.client.locks import AsyncQueuedKey
 from ostraka.client.operations import Key, as_bytes
+from ostraka.errors import OstrakaError
 from ostraka.recipes.base import WAIT_TIMEOUT
-from ostraka.recipes.mirror import AsyncMirror, OnChange
+from ostraka.recipes.mirror import AsyncMirror, OnChange, log
+
+REGISTER_PAUSE: Final = 0.5  # Seconds before a failed registration is repeated.
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -33,14 +37,44 @@ class _Update(Instance, frozen=True):
 
 
 class AsyncRegistration(AsyncQueuedKey):
-    """The registration of an instance, while its context is entered. It is `lost` if its lease can't be renewed."""
+    """The registration of an instance, while its context is entered.
+
+    It is `lost` if its lease ends, or its key is deleted. Then it registers again, with a new `key` and `lost`.
+    """
+
+    _keeping: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> AsyncRegistration:
         await self._acquire()
+        self._keeping = self._calls.in_background(self._keep())
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._release()
+        try:
+            if self._keeping is not None:
+                self._keeping.cancel()
+                await asyncio.wait([self._keeping])
+        finally:
+            await self._release()
+
+    async def _keep(self) -> None:
+        """Register again after each loss."""
+        while True:
+            await self.lost.wait()
+            self.lost.set(self.lost.reason)
+            log.warning("the registration at %r is lost, and will be repeated: %s", self.name, self.lost.reason)
+            await self._release()
+            reported = None
+            while True:
+                try:
+                    await self._acquire()
+                    break
+                except (OstrakaError, TimeoutError) as error:
+                    if type(error) is not reported:
+                        reported = type(error)
+                        log.warning("the registration at %r has failed, and will be repeated: %s", self.name, error)
+                await asyncio.sleep(REGISTER_PAUSE)
+            log.warning("this instance is registered at %r again", self.name)
 
     async def _await_turn(self) -> int:
         """Return at once: all instances are equal."""
@@ -78,11 +112,19 @@ class AsyncRegistry(AsyncMirror):
         registration._timeout = self._timeout
         return registration
 
+    def _belongs(self, pair: KeyValue) -> bool:
+        """False for an instance of a longer name, such as `mail/eu`. Its key ends with its lease or its address."""
+        endings = [b"/%x" % pair.lease]
+        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
+            endings.append(b"/" + _decode(pair.value).address.encode())
+        services = [pair.key.removesuffix(each) for each in endings if pair.key.endswith(each)]
+        return not services or any(len(each) <= len(self.service) for each in services)
+
     def instances(self) -> list[Instance]:
         """The instances, the oldest first. An instance that has restarted is returned once."""
         found = {}
         for pair in sorted(self.pairs.copy().values(), key=lambda pair: pair.create_revision):
-            with contextlib.suppress(msgspec.DecodeError):  # The value has another format.
+            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):  # The value has another format.
                 instance = _decode(pair.value)
                 found[instance.address] = instance
         return list(found.values())

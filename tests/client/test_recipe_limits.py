@@ -1,0 +1,296 @@
+"""The recipes with longer names beside theirs, large items, a full database, and outages."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.client import AsyncClient, locks
+from ostraka.client.kv import TXN
+from ostraka.client.lease import KEEP_ALIVE, REVOKE
+from ostraka.errors import Lost, NotExecuted, OutcomeUnknown, Overloaded, TooLarge, Unavailable
+from ostraka.recipes import (
+    AsyncConfiguration,
+    AsyncCounter,
+    AsyncDoubleBarrier,
+    AsyncElection,
+    AsyncLock,
+    AsyncQueue,
+    AsyncReadWriteLock,
+    AsyncRegistry,
+    AsyncSemaphore,
+    queue,
+    registry,
+)
+from ostraka.recipes.saga import Saga
+
+from .test_recipes import keys, until
+
+pytestmark = pytest.mark.process
+ALARM = "/etcdserverpb.Maintenance/Alarm"
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(queue, "FULL_PAUSE", 0.02, raising=False)
+    monkeypatch.setattr(registry, "REGISTER_PAUSE", 0.02, raising=False)
+
+
+async def taken(jobs):
+    item = jobs.take()
+    await item.wait(10)
+    return item
+
+
+async def require_empty(jobs):
+    with pytest.raises(TimeoutError):
+        await jobs.take().wait(0.1)
+
+
+@pytest.mark.parametrize("other", ["mail/urgent", "mail/1", "mail/taken", "mail/workers", "mail/waiting"])
+async def test_a_queue_takes_only_its_own_items(endpoint, other):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, other) as longer:
+        for value in "ab":
+            await longer.put(value)
+        await taken(longer)
+        await client.put("mail/0", "no item")
+        before = await keys(client, "")
+        async with AsyncQueue(client, "mail") as mail:
+            await require_empty(mail)
+            await mail.put("mine")
+            item = await taken(mail)
+            assert item.value == b"mine"
+            await item.done()
+        assert await keys(client, "") == before
+
+
+async def test_locks_elections_and_registries_ignore_longer_names(endpoint):
+    async with AsyncClient([endpoint]) as client, contextlib.AsyncExitStack() as stack:
+        for name in ("a/1", "a/2", "a/3", "table/write/x", "slots/queue/x", "round/waiters/x"):
+            await stack.enter_async_context(AsyncLock(client, name))
+        await stack.enter_async_context(AsyncRegistry(client, "mail/eu").register("eu:25"))
+        assert await client.election("a").leader() is None
+        table = AsyncReadWriteLock(client, "table", timeout=5)
+        for each in (table.read(), table.write(), AsyncSemaphore(client, "slots", 1, timeout=5)):
+            async with each:
+                pass
+        async with AsyncDoubleBarrier(client, "round", 1, timeout=5), AsyncLock(client, "a", timeout=5) as owner:
+            await stack.enter_async_context(AsyncLock(client, "a/4"))
+            await stack.enter_async_context(AsyncLock(client, "a/5"))
+            assert (await client.election("a").leader()).key == owner.key
+            with pytest.raises(TimeoutError):
+                await AsyncLock(client, "a", timeout=0.1).acquire()
+        async with AsyncRegistry(client, "mail") as mail:
+            await client.put("mail/eu/go:25", '{"Addr":"go:25"}')
+            await client.put("mail/unix:///mail", '{"Addr":"unix:///mail"}')
+            await until(mail.instances)
+            assert [each.address for each in mail.instances()] == ["unix:///mail"]
+
+
+async def test_the_largest_item_is_taken_by_one_worker_at_a_time(endpoint):
+    async with (
+        AsyncClient([endpoint]) as client,
+        AsyncQueue(client, "jobs") as jobs,
+        AsyncQueue(client, "jobs") as other,
+    ):
+        for size in itertools.count(3 << 19, -50):
+            with contextlib.suppress(TooLarge):
+                await jobs.put(bytes(size))
+                break
+        await jobs.put("small")
+        first, small = await taken(jobs), await taken(other)
+        assert (len(first.value), small.value) == (size, b"small")
+        await small.done()
+        waiting = asyncio.create_task(taken(other))
+        await until(lambda: keys(client, "__jobs/waiting/"))
+        await first.give_back()
+        second = await waiting
+        await other.close()
+        third = await taken(jobs)
+        with pytest.raises(Lost):
+            await second.done()
+        await third.done()
+        assert first.token < second.token < third.token and not await keys(client, "jobs/")
+
+
+@contextlib.asynccontextmanager
+async def full(client):
+    [member] = await client.members()
+    await client.call(ALARM, etcd.AlarmRequest(action="ACTIVATE", memberID=member.id, alarm="NOSPACE"))
+    try:
+        yield
+    finally:
+        await client.call(ALARM, etcd.AlarmRequest(action="DEACTIVATE", memberID=member.id, alarm="NOSPACE"))
+
+
+async def test_a_queue_can_be_emptied_while_the_database_is_full(endpoint):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs, AsyncQueue(client, "jobs") as new:
+        for value in "abc":
+            await jobs.put(value)
+        reserved = await taken(jobs)
+        async with full(client):
+            first, second, same = await taken(jobs), await taken(jobs), await taken(new)
+            assert (first.value, second.value, same.value) == (b"b", b"c", b"b")
+            await first.done()
+            with pytest.raises(Lost, match="nothing was done"):
+                await same.done()
+            await second.give_back()
+            await (await taken(new)).done()
+            await require_empty(jobs)
+            giving_back = asyncio.create_task(reserved.give_back())
+            await asyncio.sleep(0.05)
+        await giving_back
+        assert (await taken(new)).value == b"a"
+
+
+class Outage:
+    """Makes the calls of a client fail after some of them. The reply to the last one may be lost."""
+
+    def __init__(self, client, after=0, loses_reply=False, error=Unavailable):
+        self.left, self.loses_reply, self.error, self.refused = after, loses_reply, error, 0
+        self.calls, self.unary = client._calls, client._calls.unary
+        self.calls.unary = self.call
+
+    async def call(self, path, request, *arguments, **options):
+        if path != KEEP_ALIVE:
+            self.left -= 1
+        if self.left < 0:
+            self.refused += 1
+            raise self.error("there is an outage")
+        is_last = self.left == 0
+        reply = await self.unary(path, request, *arguments, **options)
+        if is_last and self.loses_reply and path == TXN:
+            raise OutcomeUnknown("the reply is lost")
+        return reply
+
+    def end(self):
+        self.calls.unary = self.unary
+
+
+async def test_an_instance_registers_again_after_an_outage(endpoint, caplog):
+    async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
+        async with AsyncRegistry(client, "mail").register("here:25", ttl=1) as registration:
+            lost, outage = registration.lost, Outage(client)
+            await other.call(REVOKE, etcd.LeaseRevokeRequest(ID=(await other.get(registration.key)).lease))
+            await until(lambda: "has failed, and will be repeated" in caplog.text)
+            outage.end()
+            await until(lambda: "registered at b'mail' again" in caplog.text)
+            assert lost.is_set() and not registration.lost.is_set()
+            assert await keys(other, "mail/") == [registration.key.decode()]
+        assert not await keys(other, "mail/")
+
+
+async def test_a_configuration_survives_an_outage_right_after_its_first_read(endpoint, monkeypatch):
+    async with AsyncClient([endpoint]) as client:
+        for_stream, errors = client._calls.for_stream, [Unavailable("there is an outage"), Overloaded("too many")]
+
+        async def fail_first(deadline):
+            if errors:
+                raise errors.pop()
+            return await for_stream(deadline)
+
+        monkeypatch.setattr(client._calls, "for_stream", fail_first)
+        async with AsyncConfiguration(client, "app/") as settings:
+            await client.put("app/level", "info")
+            await until(lambda: settings or settings.lost.is_set())
+            assert dict(settings) == {"level": "info"} and not errors
+
+
+async def test_other_threads_never_miss_a_key_that_is_overwritten(endpoint):
+    class Observed(dict):
+        def __setitem__(self, key, pair):
+            seen.append(key in self)
+            super().__setitem__(key, pair)
+
+    seen = []
+    async with AsyncClient([endpoint]) as client:
+        await client.put("app/level", "info")
+        async with AsyncConfiguration(client, "app/") as settings:
+            settings.pairs = Observed(settings.pairs)
+            await client.put("app/level", "debug")
+            await until(lambda: seen)
+    assert seen == [True]
+
+
+async def test_a_release_with_a_shared_lease_is_repeated_after_an_outage(endpoint, monkeypatch):
+    monkeypatch.setattr(locks, "REVOKE_TIMEOUT", 0.05)
+    async with AsyncClient([endpoint]) as client, client.lease(60) as lease:
+        async with client.lock("lock", lease=lease):
+            outage = Outage(client)
+        outage.end()
+        async with AsyncLock(client, "lock", timeout=5):
+            pass
+
+
+async def pay(step):
+    step.put("effect", "1")
+
+
+async def ship(step):
+    pass
+
+
+async def run_saga(client, begin):
+    saga = Saga("order")
+    saga.step(pay), saga.step(ship)
+    begin()
+    await saga.run(client, "1")
+
+
+async def count(client, begin):
+    begin()
+    await AsyncCounter(client, "effect").add()
+
+
+async def proclaim(client, begin):
+    async with AsyncElection(client, "effect").campaign("0") as leadership:
+        begin()
+        await leadership.proclaim("1")
+
+
+async def leave(client, begin):
+    async with AsyncDoubleBarrier(client, "round", 1):
+        await client.put("effect", "1")  # Leaving has its effect after any error.
+        begin()
+
+
+@pytest.mark.parametrize("loses_reply", [False, True])
+@pytest.mark.parametrize("call", [run_saga, count, proclaim, leave])
+async def test_no_call_is_called_not_executed_after_its_effect(endpoint, call, loses_reply):
+    """The outage begins after each request in turn, and the client is closed in it."""
+    async with AsyncClient([endpoint]) as other:
+        for after in itertools.count():
+            await other.delete(prefix="")
+            outages = []
+            async with AsyncClient([endpoint]) as client:
+                begin = lambda: outages.append(Outage(client, after, loses_reply))  # noqa: B023, E731
+                calling = asyncio.create_task(call(client, begin))
+                await until(lambda: calling.done() or (outages and outages[0].refused))  # noqa: B023
+            [error] = await asyncio.gather(calling, return_exceptions=True)
+            if error is None:
+                break
+            assert isinstance(error, NotExecuted | OutcomeUnknown)
+            effects = [pair for pair in (await other.get_prefix("effect")).kvs if pair.value == b"1"]
+            assert not (isinstance(error, NotExecuted) and effects), f"after {after} requests: {error!r}"
+        assert after > 0
+
+
+async def test_a_counter_that_can_not_read_its_history_does_not_know_the_outcome(endpoint):
+    async with AsyncClient([endpoint]) as client:
+        await client.put("n", "0")
+        commit = client.commit
+
+        async def lose_reply(txn):
+            if (await commit(txn)).succeeded:
+                raise OutcomeUnknown("the reply is lost")
+            result = await commit(txn)
+            Outage(client)
+            return result
+
+        client.commit = lose_reply
+        with pytest.raises(OutcomeUnknown, match="may have been changed"):
+            await AsyncCounter(client, "n").add()

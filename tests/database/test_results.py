@@ -162,3 +162,11 @@ def test_in_an_older_cluster_the_asked_member_refuses(low_limits):
     (outcome,) = world.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(success=[put, *[get] * 9]))
     assert outcome.message == error_messages.RESULTS_TOO_LARGE.message
     assert not world.group.proposed
+
+
+def test_the_asked_member_does_not_deny_that_a_repeated_request_was_executed():
+    db, huge = database(version=11), gets(300)
+    client = db.session()
+    db.submit(Request(c.encode(huge), client, 1))
+    assert db.database.read(c.CheckSize(huge, client, 1), db.table) is None
+    assert db.database.read(c.CheckSize(huge, client, 2), db.table) == error_messages.RESULTS_TOO_LARGE

@@ -579,9 +579,14 @@ class ReadCurrent(msgspec.Struct, frozen=True, gc=False):
 
 
 class CheckSize(msgspec.Struct, frozen=True, gc=False):
-    """Check a transaction against the limits of `results`, if `apply` does not. Answer: a `Failure`, or None."""
+    """Check a transaction against the limits of `results`, if `apply` does not. Answer: a `Failure`, or None.
+
+    `client`, `number`: its session and its number there. A request that was executed before is not checked.
+    """
 
     txn: Txn
+    client: int
+    number: int
 
 
 class ReadStatus(msgspec.Struct, frozen=True, gc=False):

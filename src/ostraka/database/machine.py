@@ -273,7 +273,7 @@ class Database:
         if type(query) is ReadCurrent:  # The most frequent query: handled first, without `match`.
             return self._state.revision, mvcc.rows_of(table, query.keys)
         if type(query) is CheckSize:
-            return self._size_error(query.txn)
+            return self._size_error(query)
         match query:
             case Range():
                 return mvcc.read(table, query, self._state.revision, self._state.compact_revision)
@@ -418,11 +418,13 @@ class Database:
         changes = [Change(pair.mod_revision, pair.key, None, pair if pair.version else None) for pair in pairs]
         return HistoryPage(changes, state.revision if upto is None else upto, state.compact_revision)
 
-    def _size_error(self, command: Txn) -> Failure | None:
+    def _size_error(self, query: CheckSize) -> Failure | None:
         state = self._state
         if state.cluster_version >= results.STRICT_VERSION:
             return None
-        return txn.size_error(self._table, command, state.revision, state.compact_revision)
+        if query.client and not self._sessions.is_new(query.client, query.number):
+            return None
+        return txn.size_error(self._table, query.txn, state.revision, state.compact_revision)
 
     def _txn(self, command: Txn) -> Reply:
         return self._execute_txn(command, self._budget)

@@ -126,6 +126,11 @@ class Sessions:
             return error_messages.REQUEST_NOT_NUMBERED
         return error_messages.REPLY_DISCARDED if number <= session.floor else None
 
+    def is_new(self, client: int, number: int) -> bool:
+        """True if a session's request with this number would be executed now."""
+        session = self._by_client.get(client)
+        return session is not None and number > session.floor and number not in session.replies
+
     def keep_reply(self, request: Request, reply: bytes, user: str = "", size: int = 0) -> None:
         """Store the reply to an executed request. If there are too many, the lowest numbers' replies are discarded.
 

@@ -304,15 +304,15 @@ class KV:
         asked = request_of(self.member, call, command)
         if isinstance(asked, tuple):
             refuse(call, tally, asked)
-        elif (failure := self._size_error(call, command)) is not None:
+        elif (failure := self._size_error(call, command, asked)) is not None:
             refuse(call, tally, (failure.code, failure.message))
         else:
             propose(self.member, call, asked, _Write(self.member, tally, call, pack).answered)
 
-    def _size_error(self, call: ServerCall, command: DeleteRange | Txn) -> Failure | None:
+    def _size_error(self, call: ServerCall, command: DeleteRange | Txn, request: Request) -> Failure | None:
         """The error for too large results, in a cluster whose members would execute the command all the same."""
-        member = self.member
-        failure: Failure | None = member.query(CheckSize(command if isinstance(command, Txn) else Txn((), (command,))))
+        member, whole = self.member, command if isinstance(command, Txn) else Txn((), (command,))
+        failure: Failure | None = member.query(CheckSize(whole, request.client, request.number))
         return failure if failure is not None and member.access.command_refusal(call, command) is None else None
 
     def detail(self, refusal: Refusal, message: bytes) -> str:

@@ -69,6 +69,8 @@ soak: install
 	$(BIN)/python -m tests.soak --minutes 15 --consensus pbft --nodes 4
 	$(BIN)/python -m tests.soak.upgrade
 	$(BIN)/python -m tests.soak.table
+	$(MAKE) compiled
+	$(COMPILED)/bin/python -m tests.soak.requests --minutes 30
 	$(BIN)/python -m tests.soak.patroni
 	$(BIN)/python -m pip install --quiet --editable ".[ray]"
 	$(BIN)/python -m tests.fuzz --seconds 300

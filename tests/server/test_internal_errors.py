@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+import ostraka
 from ostraka.api import etcd, json_mapping
 from ostraka.api.services import METHODS
 from ostraka.cli.cluster import free_ports
@@ -24,7 +25,7 @@ from .test_server import Run, configuration
 PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
 SHARDED, KEY = {"ostraka-keyspace": "s"}, {"key": b"k"}
 
-CALLS = [
+UNARY_CALLS = [
     (PUT, KEY, {}),
     (RANGE, KEY, {}),
     (RANGE, {**KEY, "serializable": True}, {}),
@@ -32,18 +33,20 @@ CALLS = [
     (RANGE, KEY, {"ostraka-consistency": "eventual"}),
     (PUT, KEY, SHARDED),
     (RANGE, KEY, SHARDED),
-    (WATCH, {"create_request": KEY}, {}),
     ("/etcdserverpb.KV/Txn", {"success": [{"request_range": KEY}]}, {}),
-    ("/etcdserverpb.Lease/LeaseKeepAlive", {"ID": 1}, {}),
     ("/etcdserverpb.Auth/UserAdd", {"name": "ann", "password": "p"}, {}),
     ("/etcdserverpb.Cluster/MemberAdd", {"peerURLs": [f"http://127.0.0.1:{free_ports(1)[0]}"], "isLearner": True}, {}),
     ("/etcdserverpb.Maintenance/HashKV", {}, {}),
     ("/etcdserverpb.Maintenance/Defragment", {}, {}),
-    ("/v3lockpb.Lock/Lock", {"name": b"l"}, {}),
-    ("/v3electionpb.Election/Observe", {"name": b"l"}, {}),
     ("/ostraka.v1.Buckets/List", {}, {}),
     ("/ostraka.v1.Buckets/Get", {"bucket": "b", **KEY}, {}),
     ("/ostraka.v1.Keyspaces/Describe", {"name": "s"}, {}),
+]
+LONG_CALLS = [
+    (WATCH, {"create_request": KEY}, {}),
+    ("/etcdserverpb.Lease/LeaseKeepAlive", {"ID": 1}, {}),
+    ("/v3lockpb.Lock/Lock", {"name": b"l"}, {}),
+    ("/v3electionpb.Election/Observe", {"name": b"l"}, {}),
 ]
 
 
@@ -53,8 +56,12 @@ def guarded_world() -> World:
     return world
 
 
+UNCOMPILED = pytest.mark.skipif(ostraka.is_compiled(), reason="replaces a part of what is compiled")
+
+
+@pytest.mark.parametrize("calls", [UNARY_CALLS, pytest.param(LONG_CALLS, marks=UNCOMPILED)], ids=["unary", "long"])
 @in_loop
-async def test_an_error_in_any_continuation_fails_only_its_call(tmp_path, caplog):
+async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path, caplog, monkeypatch):
     """Each call fails where it sends its reply: in its handler, or in one of the callbacks that continue it."""
     async with Run(configuration(tmp_path, bcrypt_cost=4)) as run:
         await run.server.serves_clients.wait()
@@ -73,13 +80,15 @@ async def test_an_error_in_any_continuation_fails_only_its_call(tmp_path, caplog
         assert not await status_of("/ostraka.v1.Keyspaces/Create", {"name": "s", "sharded": True}, {})
         assert not await status_of("/ostraka.v1.Buckets/Create", {"name": "b"}, {})
         assert not await status_of(PUT, KEY, SHARDED)
-        unread = member.unread
-        for path, fields, metadata in CALLS:
+        for path, fields, metadata in calls:
             before = member.internal_errors
-            member.tallies[path].unread = None  # `finish` reads it.
-            packer, member._packer = member._packer, None
-            assert await status_of(path, fields, metadata) == Status.INTERNAL, path
-            member.tallies[path].unread, member._packer = unread, packer
+            with monkeypatch.context() as patch:
+                if calls is UNARY_CALLS:
+                    member.tallies[path].on_end = Mock(side_effect=AttributeError)
+                else:
+                    patch.setattr(member, "_packer", None)
+                assert await status_of(path, fields, metadata) == Status.INTERNAL, path
+            member.tallies[path].on_end = None
             assert member.internal_errors > before, path
             assert f"internal error in {path}: AttributeError" in caplog.text
         assert not await status_of(PUT, KEY, {})

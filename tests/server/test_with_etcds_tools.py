@@ -261,7 +261,7 @@ def test_the_documentation_lists_all_metrics(ours, theirs):
         name for name in re.findall(r"`([a-z_\d]+)`", given) if name.startswith(("etcd_", "grpc_", "process_", "ostr"))
     }
     mine, his = names(ours), names(theirs)
-    not_here = {name for name in told if name.startswith("etcd_network_") and "client" not in name}  # No other members.
+    not_here = {name for name in told if re.match("etcd_network_(?!client|known)", name)}  # No other members.
     not_here |= {name for name in told if name.startswith("ostraka_bucket_")}  # No buckets.
     assert told - mine == not_here | {"grpc_server_handling_seconds"} and mine <= told
     absent = {name for name in his if any(re.fullmatch(pattern, name) for pattern in missing)}

@@ -174,7 +174,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "      IP addresses, localhost and the hosts of this member's client URLs are always accepted. Without this\n"
         "      flag, only requests of browsers are checked.",
     ),
-    Flag("metrics", T, "basic", "extensive: also measure the durations of gRPC calls (grpc_server_handling_seconds)."),
+    Flag("metrics", T, "basic", "extensive: also show the durations of all gRPC calls (grpc_server_handling_seconds)."),
     Flag("cert-file", T, "", "TLS certificate for clients, in PEM format, with the certificates of its issuers."),
     Flag("key-file", T, "", "Private key of --cert-file, in PEM format."),
     Flag("client-cert-auth", B, "false", "Require client certificates. Their CommonName is the client's user name."),

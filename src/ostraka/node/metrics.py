@@ -4,22 +4,48 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final
 
-BUCKET_BOUNDS: Final = tuple(0.0001 * 2**step for step in range(17))
-"""Upper bounds of the buckets in seconds, from 0.1 ms to 6.6 s."""
+
+def _doubling(first: float, count: int) -> tuple[float, ...]:
+    return tuple([round(first * 2**step, 4) for step in range(count)])
+
+
+# Upper bounds of buckets, in seconds: Ostraka's own, and those of etcd's histograms.
+OWN_BOUNDS: Final = _doubling(0.0001, 17)
+RANGE_BOUNDS: Final = _doubling(0.0001, 20)
+MILLISECOND_BOUNDS: Final = _doubling(0.001, 14)
+DEFRAGMENTATION_BOUNDS: Final = _doubling(0.1, 13)
+GRPC_BOUNDS: Final[tuple[float, ...]] = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+
+BUCKET_BOUNDS: Final = tuple(
+    sorted({*OWN_BOUNDS, *RANGE_BOUNDS, *MILLISECOND_BOUNDS, *DEFRAGMENTATION_BOUNDS, *GRPC_BOUNDS, inf})
+)
+"""The bounds by which all histograms count. Each metric shows some of them."""
 
 
 class Histogram:
     """A histogram of durations."""
 
     def __init__(self) -> None:
-        self.counts = [0] * (len(BUCKET_BOUNDS) + 1)
+        self.counts = [0] * len(BUCKET_BOUNDS)
         self.total = 0.0
+        # The last bucket with its bounds. Calls that end together have similar durations, and need no search.
+        self._bucket = 0
+        self._lower = self._upper = 0.0
 
-    def observe(self, seconds: float) -> None:
-        self.counts[bisect_left(BUCKET_BOUNDS, seconds)] += 1
-        self.total += seconds
+    def observe(self, seconds: float, times: int = 1) -> None:
+        """Count this duration, once or several times."""
+        if seconds <= self._lower or seconds > self._upper:
+            self._bucket = bucket = bisect_left(BUCKET_BOUNDS, seconds)
+            self._lower, self._upper = BUCKET_BOUNDS[bucket - 1] if bucket else -inf, BUCKET_BOUNDS[bucket]
+        self.counts[self._bucket] += times
+        self.total += seconds * times
+
+    def count_upto(self, bound: float) -> int:
+        """The number of durations up to one of `BUCKET_BOUNDS`."""
+        return sum(self.counts[: BUCKET_BOUNDS.index(bound) + 1])
 
     @property
     def count(self) -> int:

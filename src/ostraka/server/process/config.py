@@ -104,7 +104,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     has_gateway: bool = True  # Serve the JSON gateway.
     cors: tuple[str, ...] = ()  # Origins whose pages may use the JSON gateway from a browser; `*`: all.
     host_whitelist: tuple[str, ...] = ()  # Further host names of this member in HTTP requests; `*`: all.
-    extensive_metrics: bool = False  # Measure the durations of gRPC calls.
+    extensive_metrics: bool = False  # Show the durations of all gRPC calls.
     log_level: str = "info"
     log_format: str = "console"  # One of `logs.FORMATS`.
     log_outputs: tuple[str, ...] = ("default",)

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Final
 
-from ostraka.api.services import METHODS
-from ostraka.model.ids import SECOND, NodeId
+from ostraka.model.ids import NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.metrics import Histogram
-from ostraka.server.services.calls import Call
 from ostraka.server.services.member import Member
-from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.peer_traffic import PeerTraffic
 
 
@@ -38,17 +34,11 @@ class Activity:
     """Counts the keys that one member has set and deleted since this object was created."""
 
     def __init__(self, member: Member, extensive: bool = False) -> None:
-        """`extensive`: also measure the durations of unary calls."""
+        """`extensive`: also show the durations of all unary calls."""
         self.puts = 0
         self.deletes = 0
-        self.call_durations: Final[dict[str, Histogram]] = {}  # Durations of unary calls by path, if measured.
-        self._clock: Final = member.host.clock
+        self.is_extensive: Final = extensive
         member.group.observers.append(self._count_changes)
-        if extensive:
-            for path, tally in member.tallies.items():
-                if not METHODS[path].client_streaming and not METHODS[path].server_streaming:
-                    self.call_durations[path] = Histogram()
-                    tally.on_end = partial(self._call_ended, self.call_durations[path])
 
     def _count_changes(self, entry: Entry, outcome: Outcome) -> None:
         for change in outcome.changes:
@@ -56,7 +46,3 @@ class Activity:
                 self.deletes += 1
             else:
                 self.puts += 1
-
-    def _call_ended(self, durations: Histogram, call: Call) -> None:
-        if isinstance(call, ServerCall):
-            durations.observe((self._clock.now() - call.started) / SECOND)

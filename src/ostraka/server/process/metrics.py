@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from math import inf
 from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -21,8 +22,16 @@ from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.database.lease import CountLeases, LeaseCounts
 from ostraka.model.ids import SECOND, NodeId
-from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
+from ostraka.node.metrics import (
+    DEFRAGMENTATION_BOUNDS,
+    GRPC_BOUNDS,
+    MILLISECOND_BOUNDS,
+    OWN_BOUNDS,
+    RANGE_BOUNDS,
+    Histogram,
+)
 from ostraka.server.process.counters import Activity, Traffic
+from ostraka.server.process.key_count import KeyCount
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.services.member import Member
 from ostraka.transport.http2.errors import Status
@@ -30,6 +39,12 @@ from ostraka.transport.peer_traffic import PeerTraffic
 
 WAL_SYNC_PREFIX: Final = "wal."  # The names of the write-ahead log's sync points begin with it.
 TABLE_SYNC_PREFIX: Final = "table."  # The names of the table's sync points begin with it.
+WAL_WRITE_POINT: Final = "wal.batch"  # The sync point at which records are written.
+REQUEST_TYPES: Final = {
+    **{name: name for name in ("Range", "Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke", "Alarm")},
+    "Compact": "Compaction",
+}
+"""The label `type` of etcd's request durations, by method. For the methods of the service Auth, see `request_type`."""
 
 
 def metrics_registry(member: Member, traffic: Traffic, activity: Activity) -> CollectorRegistry:
@@ -47,6 +62,7 @@ class NodeCollector(Collector):
         self.member: Final = member
         self.traffic: Final = traffic
         self.activity: Final = activity
+        self._key_count: Final = KeyCount(member)
         self._round_trips: Final[defaultdict[NodeId, Histogram]] = defaultdict(Histogram)
 
     def describe(self) -> list[Metric]:
@@ -63,6 +79,7 @@ class NodeCollector(Collector):
         yield from self._disk()
         yield from self._network()
         yield from self._calls()
+        yield from self._durations()
 
     def _server(self) -> Iterator[Metric]:
         group, counts = self.member.group, self.member.host.metrics
@@ -145,6 +162,8 @@ class NodeCollector(Collector):
         yield _counter("etcd_debugging_mvcc_range", "Ranges answered.", ranges)
         yield _counter("etcd_mvcc_txn", "Transactions answered.", transactions)
         yield _counter("etcd_debugging_mvcc_events", "Changes of keys.", activity.puts + activity.deletes)
+        if (keys := self._key_count.value()) is not None:
+            yield _gauge("etcd_debugging_mvcc_keys_total", "Existing keys.", keys)
 
     def _leases(self) -> Iterator[Metric]:
         counts: LeaseCounts | None = None if self.member.failed else self.member.query(CountLeases())
@@ -183,19 +202,22 @@ class NodeCollector(Collector):
 
     def _disk(self) -> Iterator[Metric]:
         syncs = self.member.host.metrics.syncs
-        for name, prefix, text in (
-            ("etcd_disk_wal_fsync_duration_seconds", WAL_SYNC_PREFIX, "Syncs of the write-ahead log."),
-            ("etcd_disk_backend_commit_duration_seconds", TABLE_SYNC_PREFIX, "Flushes of the table."),
-            ("etcd_disk_backend_defrag_duration_seconds", "defrag", "Defragmentations of the table."),
+        both = OWN_BOUNDS + MILLISECOND_BOUNDS  # Queries for etcd and for earlier releases find their buckets.
+        for name, prefix, text, bounds in (
+            ("wal_fsync", WAL_SYNC_PREFIX, "Syncs of the write-ahead log.", both),
+            ("wal_write", WAL_WRITE_POINT, "Writes to the write-ahead log, which also sync.", MILLISECOND_BOUNDS),
+            ("backend_commit", TABLE_SYNC_PREFIX, "Flushes of the table.", both),
+            ("backend_defrag", "defrag", "Defragmentations of the table.", OWN_BOUNDS + DEFRAGMENTATION_BOUNDS),
         ):
-            yield _histogram(name, text, [syncs[point] for point in sorted(syncs) if point.startswith(prefix)])
+            parts = [syncs[point] for point in sorted(syncs) if point.startswith(prefix)]
+            yield _histograms(f"etcd_disk_{name}_duration_seconds", text, [], [([], parts)], bounds)
 
     def _network(self) -> Iterator[Metric]:
         yield from self._peers()
         yield _counter("etcd_network_client_grpc_sent_bytes", "Bytes sent to gRPC clients.", self.traffic.sent)
         yield _counter("etcd_network_client_grpc_received_bytes", "Bytes from gRPC clients.", self.traffic.received)
         yield _gauge("ostraka_client_connections", "Clients' open connections.", self.traffic.connections)
-        yield _histogram("ostraka_loop_lateness_seconds", "Delay of the server's timers.", [self.traffic.lateness])
+        yield _histograms("ostraka_loop_lateness_seconds", "Delay of timers.", [], [([], [self.traffic.lateness])])
 
     def _peers(self) -> Iterator[Metric]:
         """The traffic with each other member. Each scrape measures the round-trip times once."""
@@ -216,6 +238,8 @@ class NodeCollector(Collector):
         yield _labelled(CounterMetricFamily, "etcd_network_disconnected_peers", "Lost connections.", both, lost)
         active = [([local, f"{peer:x}"], int(peer in member.host.links)) for peer in peers]
         yield _labelled(GaugeMetricFamily, "etcd_network_active_peers", "1 for connected peers.", both, active)
+        known = [([local, f"{each:x}"], 1) for each in sorted(member.group.meta.members.everyone())]
+        yield _labelled(GaugeMetricFamily, "etcd_network_known_peers", "1 for each member.", both, known)
         name, text = "etcd_network_peer_round_trip_time_seconds", "Round-trip times to peers, measured by each scrape."
         yield _histograms(name, text, ["To"], [([f"{peer:x}"], [self._round_trips[peer]]) for peer in peers])
 
@@ -238,10 +262,35 @@ class NodeCollector(Collector):
         for kind in sorted(count):
             requests.add_metric([kind, "unknown"], count[kind])
         yield from (started, handled, requests)
-        if self.activity.call_durations:
-            called = [(path, times) for path, times in self.activity.call_durations.items() if times.count]
-            measured = [(["unary", *path.split("/")[1:]], [times]) for path, times in called]
-            yield _histograms("grpc_server_handling_seconds", "Durations of unary calls.", labels, measured)
+
+    def _durations(self) -> Iterator[Metric]:
+        ranges = list(zip((["false"], ["true"]), ([each] for each in self.member.range_durations), strict=True))
+        yield _histograms("etcd_server_range_duration_seconds", "Local reads.", ["success"], ranges, RANGE_BOUNDS)
+        unary = {path: tally for path, tally in self.member.tallies.items() if grpc_type(path) == "unary"}
+        requests = [
+            ([kind, success], [times])
+            for path, tally in unary.items()
+            for success, times in (("true", tally.successes), ("false", tally.failures))
+            if (kind := request_type(path)) and times.count
+        ]
+        name, labels = "etcd_server_request_duration_seconds", ["type", "success"]
+        yield _histograms(name, "Durations of requests.", labels, requests, MILLISECOND_BOUNDS)
+        if self.activity.is_extensive:
+            calls = [
+                (["unary", *path.split("/")[1:]], [tally.successes, tally.failures])
+                for path, tally in unary.items()
+                if tally.successes.count or tally.failures.count
+            ]
+            name, labels = "grpc_server_handling_seconds", ["grpc_type", "grpc_service", "grpc_method"]
+            yield _histograms(name, "Durations of unary calls.", labels, calls, OWN_BOUNDS + GRPC_BOUNDS)
+
+
+def request_type(path: str) -> str:
+    """A method as the label `type` of etcd's request durations; "" if etcd does not measure it."""
+    _, service, method = path.split("/")
+    if service == "etcdserverpb.Auth":
+        return "Auth" + method.removeprefix("Auth")
+    return REQUEST_TYPES.get(method, "") if service.startswith("etcdserverpb.") else ""
 
 
 def grpc_type(path: str) -> str:
@@ -288,18 +337,17 @@ def _labelled(
     return metric
 
 
-def _histogram(name: str, text: str, parts: list[Histogram]) -> Metric:
-    return _histograms(name, text, [], [([], parts)])
-
-
-def _histograms(name: str, text: str, labels: list[str], values: Iterable[tuple[list[str], list[Histogram]]]) -> Metric:
+def _histograms(
+    name: str,
+    text: str,
+    labels: list[str],
+    values: Iterable[tuple[list[str], list[Histogram]]],
+    bounds: Iterable[float] = OWN_BOUNDS,
+) -> Metric:
     """A metric with one histogram for each combination of labels. Each is the sum of its parts."""
     family = HistogramMetricFamily(name, text, labels=labels)
+    texts = {bound: f"{bound:g}" for bound in sorted(bounds)} | {inf: "+Inf"}
     for labelled, parts in values:
-        buckets: list[tuple[str, float]] = []
-        below = 0
-        for number, bound in enumerate((*BUCKET_BOUNDS, float("inf"))):
-            below += sum(part.counts[number] for part in parts)
-            buckets.append(("+Inf" if bound == float("inf") else f"{bound:.4f}", below))
+        buckets = [(le, sum(part.count_upto(bound) for part in parts)) for bound, le in texts.items()]
         family.add_metric(labelled, buckets, sum_value=sum(part.total for part in parts))
     return family

@@ -19,9 +19,11 @@ from ostraka.errors import (
     Overloaded,
     RecoveringLog,
 )
-from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.requests import Request
+from ostraka.node.clock import Clock
 from ostraka.node.group import Answer
+from ostraka.node.metrics import Histogram
 from ostraka.server.connections.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, UnreadReplies
 from ostraka.translation.refusals import (
     CONNECTION_LOST,
@@ -103,20 +105,22 @@ def propose(member: Member, call: ServerCall, request: Request, answer: Answer) 
 
 
 class Tally:
-    """Counts of one method: its calls begun, and its calls ended, by gRPC status."""
+    """Counts of one method: its calls begun, its calls ended by gRPC status, and the durations of its unary calls."""
 
-    __slots__ = ("handled", "on_end", "path", "started", "unread")
+    __slots__ = ("clock", "failures", "handled", "path", "started", "successes", "unread")
 
-    def __init__(self, path: str, unread: UnreadReplies[Any]) -> None:
+    def __init__(self, path: str, unread: UnreadReplies[Any], clock: Clock) -> None:
         self.path = path
         self.unread = unread
+        self.clock = clock
         self.started = 0
         self.handled = [0] * (max(Status) + 1)
-        self.on_end: Callable[[Call], None] | None = None  # For `--metrics extensive`: measures a unary call.
+        self.successes = Histogram()
+        self.failures = Histogram()
 
 
-def finish(call: ServerCall, tally: Tally, message: bytes, executed: bool = False) -> None:
-    """End the call with its reply.
+def finish(call: ServerCall, tally: Tally, message: bytes, executed: bool = False, now: Instant = 0) -> None:
+    """End the call with its reply. `now`: the time, if the caller has read the clock for many calls.
 
     `executed`: the request has changed something. So if the reply can't be sent, the error must not say that nothing
     was done.
@@ -130,8 +134,7 @@ def finish(call: ServerCall, tally: Tally, message: bytes, executed: bool = Fals
             refuse(call, tally, TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
             return
     tally.handled[0] += 1
-    if tally.on_end is not None:
-        tally.on_end(call)
+    tally.successes.observe(((now or tally.clock.now()) - call.started) * 1e-9)
     call.reply(message)
     if size > SMALL_REPLY_BYTES or call.outbox is not None:
         unread.total += size
@@ -153,8 +156,8 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
     """
     detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
     tally.handled[refusal[0]] += 1
-    if tally.on_end is not None:
-        tally.on_end(call)
+    if isinstance(call, ServerCall):
+        tally.failures.observe((tally.clock.now() - call.started) * 1e-9)
     trailers = [(name, text) for name, text in (("ostraka-detail", detail), ("ostraka-error", error)) if text]
     call.fail(*refusal, trailers)
 

@@ -193,7 +193,10 @@ class KV:
         if access.enabled and (refusal := access.read_refusal(call, query.key, query.range_end)) is not None:
             refuse(call, self.reads, refusal)
             return
+        clock = self.member.host.clock
+        began = clock.now()
         found = self.member.query(query)
+        self.member.count_ranges(clock.now() - began, type(found) is RangeDone)
         if type(found) is RangeDone:
             if found.kvs and len(found.kvs[0].value) > LARGE_REPLY_BYTES and has_unread_reply(call.connection):
                 self._ranges.read_now(call, self.reads, query)

@@ -10,6 +10,7 @@ from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.connections.backpressure import UnreadReplies
 from ostraka.server.connections.large_requests import LargeRequests
@@ -72,6 +73,7 @@ class Member:
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.watch: Watch | None = None  # Set by the Watch service, for the metrics.
         self.tallies: Final[dict[str, Tally]] = {}
+        self.range_durations: Final = (Histogram(), Histogram())  # Of the local reads that failed, and that succeeded.
         # Runs a callback at the end of this turn, before its sync: see `LoopClock`.
         self.call_last: Callable[[Callable[[], None]], object] = host.clock.call_soon
         # The pause that must follow a long range read: see `FairScheduler`.
@@ -116,7 +118,7 @@ class Member:
 
     def tally(self, path: str) -> Tally:
         """The counts of the method with this path."""
-        return self.tallies.setdefault(path, Tally(path, self.unread))
+        return self.tallies.setdefault(path, Tally(path, self.unread, self.host.clock))
 
     @property
     def is_learner(self) -> bool:
@@ -189,6 +191,11 @@ class Member:
         except StorageError as failure:
             self.host.fail(failure)
             return None
+
+    def count_ranges(self, duration: Duration, succeeded: bool, ranges: int = 1) -> None:
+        """Count the time in which this number of ranges was read from the applied state."""
+        if ranges:
+            self.range_durations[succeeded].observe(duration * 1e-9 / ranges, ranges)
 
     def refusal(self, error: OstrakaError) -> Refusal:
         """The refusal that etcd gives for this error."""

@@ -105,7 +105,10 @@ class PointReads:
         member, tally = self.member, self.tally
         if member.access.enabled:
             reads = self._permitted(reads)
+        began = tally.clock.now()
         found = member.query(ReadCurrent([key for _, key in reads]))
+        now = tally.clock.now()
+        member.count_ranges(now - began, found is not None, len(reads))
         if found is None:
             for call, _ in reads:
                 refuse(call, tally, SERVER_STOPPED)
@@ -114,9 +117,9 @@ class PointReads:
         header = member.packer.header(revision)
         for (call, key), row in zip(reads, rows, strict=True):
             if row is None:
-                finish(call, tally, header)
+                finish(call, tally, header, False, now)
             elif len(row) <= LARGE_REPLY_BYTES:
-                finish(call, tally, header + (self._cache.get(row) or self._pack(row)))
+                finish(call, tally, header + (self._cache.get(row) or self._pack(row)), False, now)
             elif has_unread_reply(call.connection):
                 self._ranges.read_now(call, tally, Range(key))
             else:
@@ -136,9 +139,9 @@ class PointReads:
         None: they can't be answered together, or not at once. `any_level`: answer reads that are not serializable, too.
         """
         member, tally = self.member, self.tally
-        if member.access.enabled or tally.unread.total or tally.on_end is not None:
+        if member.access.enabled or tally.unread.total:
             return None
-        keys = []
+        began, keys = tally.clock.now(), []
         for message in messages:
             found = point_read_key(message)
             if found is None or not (found[1] or any_level):
@@ -155,6 +158,9 @@ class PointReads:
             return None
         tally.started += len(replies)
         tally.handled[0] += len(replies)
+        took = tally.clock.now() - began
+        tally.successes.observe(took * 1e-9, len(replies))
+        member.count_ranges(took, True, len(replies))
         return revision, replies
 
     def _permitted(self, reads: Sequence[tuple[ServerCall, bytes]]) -> Sequence[tuple[ServerCall, bytes]]:

@@ -220,7 +220,11 @@ class RangeReader:
                 self._wait_for_client(reading)
             else:
                 unfinished(reading)
-        self._time_used += clock.now() - began
+        took = clock.now() - began
+        self._time_used += took
+        reading.took += took
+        if reading.succeeded is not None and not isinstance(reading, _TxnRead):
+            self.member.count_ranges(reading.took, reading.succeeded)
         reading.call.connection.spent += reading.cost * NANOSECONDS_PER_ROW
         self._rows_left -= reading.cost if self._time_used < MAX_TURN_TIME else ROWS_PER_TURN
 
@@ -302,6 +306,8 @@ class _RangeRead:
     def __init__(self, reader: RangeReader, call: ServerCall, tally: Tally, query: Range) -> None:
         self.cost = 0  # The cost of the last piece, in rows.
         self.sent = 0  # Bytes of the parts that were sent since the read started or resumed.
+        self.took: Duration = 0  # The time of all its pieces.
+        self.succeeded: bool | None = None  # None until the read has a result.
         self.call: Final = call
         self._member: Final = reader.member
         self._counts: Final = reader.counts
@@ -323,6 +329,7 @@ class _RangeRead:
         try:
             next(self._pieces)
         except StopIteration as end:
+            self.succeeded = isinstance(end.value, bytes)
             answer(self.call, self.tally, end.value)
             self.cost += len(end.value) // BYTES_PER_ROW_COST
             note_long_reply(self.call)

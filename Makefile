@@ -6,7 +6,7 @@ STAMP := .venv/.installed
 COMPILED := build/compiled
 ETCD := build/etcd
 
-.PHONY: install demo test test-lowest check fix bench soak mutants etcd compiled test-compiled wheels test-wheels site clean
+.PHONY: install demo test test-lowest check fix bench soak mutants etcd compiled test-compiled wheels test-wheels test-conda site clean
 
 install: $(STAMP)
 
@@ -79,7 +79,7 @@ soak: install
 	OSTRAKA_SEEDS=20000 $(BIN)/pytest -n 2 --timeout 7200 tests/simulation tests/consensus tests/sharding tests/buckets
 	OSTRAKA_TEST_CONSENSUS=multipaxos $(BIN)/pytest -n 2 tests/process tests/client tests/server tests/cli tests/differential
 	OSTRAKA_TEST_CONSENSUS=pbft $(BIN)/pytest -n 2 tests/process tests/client tests/server tests/cli tests/differential
-	$(MAKE) site test-wheels
+	$(MAKE) site test-wheels test-conda
 	OSTRAKA_EVERY=1 $(BIN)/pytest -n 2 --timeout 7200 tests/checkers/test_every_history.py
 	OSTRAKA_DIFFERENTIAL=1000000 $(BIN)/pytest tests/differential tests/server/test_gateway_against_etcd.py
 	$(MAKE) etcd
@@ -141,6 +141,21 @@ test-wheels: install wheels
 		$(PYTHON) -m venv --clear build/wheel && build/wheel/bin/python -m pip install --quiet --upgrade 'pip>=25.1' \
 		&& build/wheel/bin/python -m pip install --quiet $$wheel --group dev \
 		&& build/wheel/bin/pytest -n 2 --dist worksteal $(or $(TESTS),$(WHEEL_TESTS)) || exit 1; done
+
+# conda-forge's Python is built for an old glibc, so it lacks some functions of others. Its newest and its free-threaded
+# build have no rocksdict, and must run all but the server.
+CONDA ?= micromamba
+CONDA_TESTS := tests/transport tests/server tests/storage tests/client/test_tls.py tests/process/test_tls.py \
+	tests/process/test_serve.py
+
+test-conda:
+	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/conda --channel conda-forge python=3.14 'pip>=25.1'
+	build/conda/bin/python -m pip install --quiet --editable . --group dev
+	build/conda/bin/pytest -n 2 --dist worksteal $(or $(TESTS),$(CONDA_TESTS))
+	for python in python=3.15 python-freethreading; do rm -rf build/conda-client \
+		&& $(CONDA) create --yes --quiet --prefix $(CURDIR)/build/conda-client --channel conda-forge $$python pip \
+		&& build/conda-client/bin/python -m pip install --quiet . \
+		&& build/conda-client/bin/ostraka simulate --seeds 3 || exit 1; done
 
 # The docs as a site for the browser.
 site: install

@@ -1,4 +1,4 @@
-"""Compiles the hot modules into the wheel, for those who ask for it. (docs/decisions/0013)"""
+"""Hooks of the build: one chooses the dependencies, and one compiles the hot modules. (docs/decisions/0013)"""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import gc
 import os
 import shutil
 import subprocess
+import sysconfig
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 NOT_NEEDED = ("checkers", "client", "embed", "judges", "workloads")
 """Packages that no compiled module uses. Without them, mypyc reads the types in two thirds of the time."""
@@ -25,6 +27,15 @@ No other library calls the functions of the generated code. Hiding them makes co
 
 GCC_FLAGS = ("-fcrossjumping",)
 """Options that only gcc knows. Merging equal code for errors makes the library 8 % smaller, which saves memory."""
+
+
+class Dependencies(MetadataHookInterface):
+    """rocksdict has no package for free-threaded Pythons. Without it, all but the server works."""
+
+    def update(self, metadata: dict[str, Any]) -> None:
+        is_free_threaded = sysconfig.get_config_var("Py_GIL_DISABLED")
+        listed = self.config["dependencies"]
+        metadata["dependencies"] = [each for each in listed if not (is_free_threaded and each.startswith("rocksdict"))]
 
 
 class Compiled(BuildHookInterface):

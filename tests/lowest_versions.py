@@ -21,5 +21,6 @@ def lowest(dependency: str) -> str:
 
 
 if __name__ == "__main__":
-    for dependency in tomllib.loads(PYPROJECT.read_text())["project"]["dependencies"]:
+    hook = tomllib.loads(PYPROJECT.read_text())["tool"]["hatch"]["metadata"]["hooks"]["custom"]
+    for dependency in hook["dependencies"]:
         print(lowest(dependency))

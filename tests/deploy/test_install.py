@@ -32,3 +32,18 @@ def test_a_git_url_installs_a_complete_package(tmp_path: Path) -> None:
         )
         assert run.returncode == 0, run.stderr
     assert run.stdout.startswith(str(site))
+
+
+def test_all_but_the_server_works_without_rocksdict(tmp_path: Path) -> None:
+    """It has no package for Python 3.15 and for free-threaded builds."""
+
+    def run(*words: str) -> subprocess.CompletedProcess[str]:
+        script = "import sys; sys.modules['rocksdict'] = None; from ostraka.cli.__main__ import main; sys.exit(main())"
+        command = [sys.executable, "-c", script, *words]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    for words in (("simulate", "--seeds", "1"), ("check", "--help"), ("snapshot", "save", "--help")):
+        assert (done := run(*words)).returncode == 0, done.stderr
+    server = run("serve", "--listen-client-urls=unix://c", "--advertise-client-urls=unix://c")
+    assert server.returncode == 1 and server.stderr.startswith("ostraka: the library rocksdict is not installed")
+    assert not list(tmp_path.iterdir())

@@ -23,11 +23,10 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 
-import rocksdict
-
 from ostraka.errors import StorageError
 from ostraka.storage.backing import successor
 from ostraka.storage.indexed import INDEX_LOG
+from ostraka.storage.rocks_library import rocksdict
 
 PREFIX_BYTES: Final = 13
 """Length of the prefix of a group's keys: see `node.state_location`."""

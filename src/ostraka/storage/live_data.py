@@ -14,9 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-import rocksdict
-
 from ostraka.storage.families import Families
+from ostraka.storage.rocks_library import rocksdict
 
 MAX_READ_FILES: Final = 8
 """Number of files in the last level up to which all rows are read. Of more files, at most as many are chosen."""

@@ -9,14 +9,13 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Final
 
-import rocksdict
-
 from ostraka.errors import Corruption, DirectoryInUse, StorageError
 from ostraka.storage.backing import Batch
 from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import LOCK
 from ostraka.storage.families import Families
 from ostraka.storage.indexed import Summaries
+from ostraka.storage.rocks_library import rocksdict
 from ostraka.storage.rocks_store import RocksReader
 from ostraka.storage.table import Copies, Table
 

@@ -12,13 +12,12 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
 
-import rocksdict
-
 from ostraka.errors import Corruption, NewerFormat, OstrakaError, Overloaded, StorageError
 from ostraka.storage.damage import opening_error, storage_error
 from ostraka.storage.disk import Observe, Post
 from ostraka.storage.families import Families
 from ostraka.storage.live_data import LiveData
+from ostraka.storage.rocks_library import rocksdict
 
 Flushed = Callable[[StorageError | None], None]
 """Called later in the event loop when a flush is done: with None, or with the error."""

@@ -12,8 +12,6 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
 
-import rocksdict
-
 from ostraka.errors import StorageError
 from ostraka.storage.backing import Batch, Pair, Pinned, View, successor
 from ostraka.storage.damage import opening_error, require_undamaged, storage_error
@@ -22,6 +20,7 @@ from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.families import Families
 from ostraka.storage.indexed import Summaries, encode_settings
 from ostraka.storage.rocks import MEMTABLE_BYTES, Compacted, Compactor, Flushed, new_cache, require_known_format, tuned
+from ostraka.storage.rocks_library import rocksdict
 from ostraka.storage.table import MARK_BYTES, Copies, Table
 
 FORMAT = 2

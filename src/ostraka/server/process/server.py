@@ -80,6 +80,7 @@ from ostraka.storage.identity import FILE as IDENTITY
 from ostraka.storage.identity import Identity
 from ostraka.storage.log_directory import SplitDisk, choose_log_directory, remember_log_directory
 from ostraka.storage.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
+from ostraka.storage.rocks_library import require_rocksdict
 from ostraka.storage.rocks_store import RocksStore
 from ostraka.storage.table import TABLE_DIRECTORY, Store
 from ostraka.storage.wal import has_all_records, require_known_format
@@ -168,6 +169,7 @@ class Server:
             raise
 
     def _open(self) -> None:
+        require_rocksdict()
         config, loop = self.config, self.loop
         key, keys = bootstrap.read_keys(config)
         disk = self._open_disks()  # First, because an embedded member has a socket in this directory.

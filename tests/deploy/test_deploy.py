@@ -23,6 +23,7 @@ import pytest
 import yaml
 
 from ostraka.client import Client
+from tests.deploy.shipped import image_command, image_variables
 from tests.process.recorder import until
 
 ROOT = Path(__file__).parent.parent.parent
@@ -69,8 +70,8 @@ def pods(*settings: str) -> list[Container]:
 def composed() -> list[Container]:
     """The services of the compose file."""
     services = yaml.safe_load((ROOT / "deploy" / "compose.yaml").read_text())["services"]
-    image = {"OSTRAKA_DATA_DIR": "/data/member"}
-    return [Container(name, ["serve"], {**image, **each["environment"]}) for name, each in services.items()]
+    arguments = image_command()[1:]
+    return [Container(name, arguments, image_variables() | each["environment"]) for name, each in services.items()]
 
 
 @contextlib.contextmanager

@@ -98,6 +98,9 @@ def _from_environment(environment: Mapping[str, str], warnings: list[str]) -> di
                 text = environment[variable]
                 if name not in IGNORED and (error := quotes_error(variable, text)):
                     raise ConfigurationError(error)
+                if text and name == "data-dir" and name in settings and settings[name].text != text:
+                    other, source = settings[name]  # Otherwise, data would silently go to another volume.
+                    warnings.append(f"{variable} is {text!r}, and overrides {source}, which is {other!r}")
                 if text:
                     settings[name] = Setting(text, variable)
             else:

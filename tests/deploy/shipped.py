@@ -1,0 +1,29 @@
+"""Reads commands and variables from the files in deploy/, so that tests have no copies of them."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent.parent
+
+
+def documented_commands(name: str) -> list[str]:
+    """The commands in the first lines of a file."""
+    return re.findall(r"^#     (.+)", (ROOT / "deploy" / name).read_text(), re.MULTILINE)
+
+
+def image_instructions(keyword: str) -> list[str]:
+    """The arguments of the instructions with this keyword in the last stage of the Containerfile."""
+    stage = (ROOT / "deploy" / "Containerfile").read_text().replace("\\\n", " ").rpartition("\nFROM ")[2]
+    return re.findall(rf"^{keyword} (.*)", stage, re.MULTILINE)
+
+
+def image_variables() -> dict[str, str]:
+    return dict(word.split("=", 1) for line in image_instructions("ENV") for word in shlex.split(line))
+
+
+def image_command() -> list[str]:
+    return [word for keyword in ("ENTRYPOINT", "CMD") for word in json.loads(image_instructions(keyword)[0])]

@@ -1,0 +1,139 @@
+"""The documented commands of the image and of the systemd unit, and the switch to TLS, with real processes.
+
+Only paths are replaced. Members with fixed ports run in a network namespace of their own.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from ostraka.cli.cluster import Cluster
+from ostraka.cli.serve import configure
+from ostraka.client import Client
+from tests.certificates import Authority
+from tests.deploy.shipped import ROOT, documented_commands, image_command, image_instructions, image_variables
+from tests.process.conftest import FAST
+from tests.process.recorder import until
+from tests.process.test_tls import ETCDCTL
+
+BIN = Path(sys.executable).parent
+ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+
+
+@contextmanager
+def isolated(command: Sequence[str], variables: Mapping[str, str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a member with only these variables. It must end with the exit code 0 after SIGTERM."""
+    if subprocess.run(["env", *ISOLATED, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this user can't make a network namespace")
+    path = {"PATH": f"{BIN}:{os.environ['PATH']}"}
+    with log.open("wb") as output:
+        process = subprocess.Popen([*ISOLATED, *command], env={**path, **variables}, stdout=output, stderr=output)
+    try:
+        until(lambda: process.poll() is not None or "ready to serve" in log.read_text(), "the member is ready")
+        assert process.poll() is None, log.read_text()
+        yield process
+        process.terminate()
+        assert process.wait() == 0, log.read_text()
+    finally:
+        process.kill()
+        process.wait()
+
+
+def beside(member: subprocess.Popen[bytes], *words: str) -> str:
+    """The output of `ostraka` in the network of this member."""
+    enter = ("nsenter", "--target", str(member.pid), "--user", "--net", "--preserve-credentials")
+    return subprocess.run([*enter, BIN / "ostraka", *words], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def test_the_image_starts_with_its_documented_command_and_keeps_its_data(tmp_path: Path) -> None:
+    build, run = map(shlex.split, documented_commands("Containerfile"))
+    docker = argparse.ArgumentParser()  # It refuses options that this test does not imitate.
+    docker.add_argument("--read-only", action="store_true")
+    for name in ("-v", "-p", "image"):
+        docker.add_argument(name)
+    options = docker.parse_args(run[2:])
+    assert build == ["docker", "build", "-f", "deploy/Containerfile", "-t", options.image, "."]
+    volume, port = options.v.partition(":")[2], options.p.rpartition(":")[2]
+    assert [volume] == image_instructions("VOLUME")
+    variables = {name: value.replace(volume, str(tmp_path / "volume")) for name, value in image_variables().items()}
+    published = f"127.0.0.2:{port}"  # A published port reaches a container at another address than localhost.
+    with isolated(image_command(), variables, tmp_path / "log") as member:
+        assert beside(member, "put", "key", "value", "--endpoints", published) == "OK\n"
+    assert (tmp_path / "volume").is_dir()
+    with isolated(image_command(), variables, tmp_path / "log") as member:
+        assert beside(member, "get", "key") == "key\nvalue\n"
+
+
+@pytest.mark.parametrize("prefix", ["ETCD", "OSTRAKA"])
+def test_the_variables_of_a_container_replace_the_urls_of_the_image(prefix: str) -> None:
+    own = {f"{prefix}_{name}_CLIENT_URLS": "https://127.0.0.1:1" for name in ("LISTEN", "ADVERTISE")}
+    config, warnings = configure(["--auto-tls"], image_variables() | own)
+    assert config.listen_client_urls == config.advertise_client_urls == ("https://127.0.0.1:1",) and not warnings
+
+
+def test_a_data_directory_that_the_image_overrides_causes_a_warning() -> None:
+    _, warnings = configure([], image_variables() | {"ETCD_DATA_DIR": "/var/lib/etcd"})
+    assert warnings == ["OSTRAKA_DATA_DIR is '/data/member', and overrides ETCD_DATA_DIR, which is '/var/lib/etcd'"]
+
+
+def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path) -> None:
+    """`make test-wheels` tests the installation of the package."""
+    install, copy, enable = documented_commands("ostraka.service")
+    (tmp_path / "etc/systemd/system").mkdir(parents=True)
+    subprocess.run(copy.replace(" /etc/", f" {tmp_path}/etc/"), shell=True, cwd=ROOT, check=True)
+    unit = (tmp_path / f"etc/systemd/system/{enable.split()[-1]}.service").read_text()
+    settings = dict(re.findall(r"^(\w+)=(.*)", unit.replace("%S", str(tmp_path)), re.MULTILINE))
+    environment = re.search(r"-m venv (\S+)", install)[1]
+    command = shlex.split(settings["ExecStart"].replace(f"{environment}/bin", shlex.quote(str(BIN))))
+    file, example = re.search(r"Settings go to (\S+), one in each line: (\S+)\.", unit).groups()
+    assert settings["EnvironmentFile"] == f"-{file}" and settings["Type"] == "notify"
+    variables = dict(line.split("=", 1) for line in (settings["Environment"], example))
+    variables |= {"NOTIFY_SOCKET": f"{tmp_path}/n", "WATCHDOG_USEC": f"{settings['WatchdogSec']}000000"}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(variables["NOTIFY_SOCKET"])
+        with isolated(command, variables, tmp_path / "log") as member:
+            assert {systemd.recv(100), systemd.recv(100)} == {b"WATCHDOG=1", b"READY=1"}
+            assert example.partition("=")[2] in beside(member, "members").split()
+    assert any((tmp_path / settings["StateDirectory"]).iterdir())
+
+
+def test_the_members_of_a_running_cluster_switch_to_tls(tmp_path: Path) -> None:
+    page = (ROOT / "docs/tls.md").read_text().partition("**Members.**")[2].partition("\n## ")[0]
+    first, second = (re.findall(r"`([^`]+)`", step) for step in re.split(r"^\d\. ", page, flags=re.MULTILINE)[1:])
+    authority = Authority(tmp_path)
+    cert, key = authority.issue("member", ["127.0.0.1"])
+    files = {"--peer-cert-file": cert, "--peer-key-file": key, "--peer-trusted-ca-file": authority.ca_file}
+    tls = [f"{flag}={files[flag]}" for flag in first]
+    with Cluster(tmp_path / "cluster", 3, flags=FAST) as cluster:
+        cluster.start()
+
+        def restart(node, flags: Sequence[str]) -> None:
+            node.kill()
+            cluster.launch(node, flags)
+            cluster.await_ready()
+            with Client([node.endpoint], timeout=60) as client:
+                client.put(node.name, "value")
+
+        for node in cluster.nodes:
+            restart(node, tls)
+        with Client(cluster.endpoints) as client:
+            ids = {member.name: member.id for member in client.members()}
+        for node in cluster.nodes:
+            url = node.peer_url.replace("http:", "https:")
+            update = second[0].replace("ID", f"{ids[node.name]:x}").replace("https://HOST:2380", url).split()
+            subprocess.run([ETCDCTL, f"--endpoints={node.endpoint}", *update[1:]], check=True, capture_output=True)
+            initial = ",".join(f"{each.name}={url if each is node else each.peer_url}" for each in cluster.nodes)
+            restart(node, [*tls, *(f"{flag}={initial if flag == '--initial-cluster' else url}" for flag in second[1:])])
+        with Client(cluster.endpoints) as client:
+            assert all(member.peer_urls[0].startswith("https://") for member in client.members())

@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database import commands as c
-from ostraka.database import error_messages, results
+from ostraka.database import error_messages, results, txn
 from ostraka.database.etcd_enums import CompareResult, SortOrder, SortTarget
 from ostraka.model.requests import Request
 from tests.database.dict_table import DictTable
@@ -116,6 +116,7 @@ def test_the_number_of_read_rows_is_limited(monkeypatch):
     db, compare = database(keys=100, value=b""), c.Compare(*ALL, relation=CompareResult.GREATER)
     assert db.do(gets(11, get=c.Range(*ALL, count_only=True))) == error_messages.READS_TOO_MANY
     assert db.do(c.Txn((compare,) * 11, (), (c.Put(b"mark"),))) == error_messages.READS_TOO_MANY
+    assert db.do(c.Txn((), (c.DeleteRange(*ALL),) * 11)) == error_messages.READS_TOO_MANY
     assert not db.changes
     assert db.do(c.Txn((compare,) * 10)).succeeded
 
@@ -170,3 +171,41 @@ def test_the_asked_member_does_not_deny_that_a_repeated_request_was_executed():
     db.submit(Request(c.encode(huge), client, 1))
     assert db.database.read(c.CheckSize(huge, client, 1), db.table) is None
     assert db.database.read(c.CheckSize(huge, client, 2), db.table) == error_messages.RESULTS_TOO_LARGE
+
+
+def test_the_search_for_duplicate_keys_does_not_compare_each_put_with_each_range():
+    class Key(bytes):
+        comparisons = 0
+        __hash__ = bytes.__hash__
+
+        def __le__(self, other):
+            Key.comparisons += 1
+            return bytes(self) <= bytes(other)
+
+        def __lt__(self, other):
+            return self <= other and self != other
+
+    deletions = [c.DeleteRange(Key(b"d%d" % number), b"e") for number in range(500)]
+    puts = [c.Put(Key(b"p%d" % number)) for number in range(500)]
+    assert txn.txn_error(c.Txn((), (*deletions, *puts))) is None
+    assert 0 < Key.comparisons < 500 * 500 // 10
+    assert txn.txn_error(c.Txn((), (*deletions, c.Put(b"dz")))).failure == error_messages.DUPLICATE_KEY
+
+
+@pytest.mark.parametrize("keys", [3, 70])
+def test_a_watch_gets_large_previous_values_or_is_canceled(keys):
+    world = World()
+    for number in range(keys):
+        world.group.propose(Request(c.encode(c.Put(b"k%d" % number, VALUE))), lambda reply, error: None)
+    world.settle()
+    plain, previous = (
+        world.stream("/etcdserverpb.Watch/Watch", etcd.WatchRequest(create_request=create))
+        for create in ({"key": b"k", "range_end": b"l", "prev_kv": wanted} for wanted in (False, True))
+    )
+    world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    world.settle()
+    assert len(plain.heard[-1].events) == keys
+    if keys == 3:
+        assert [event.prev_kv.value for event in previous.heard[-1].events] == [VALUE] * keys
+    else:
+        assert previous.heard[-1].canceled and "without prev_kv" in previous.heard[-1].cancel_reason

@@ -20,7 +20,7 @@ from ostraka.model.machine import TableView
 STRICT_VERSION: Final = 12  # From this cluster version on, a command above the limits is refused.
 MAX_RESULT_BYTES = 64 << 20  # Keys and values in the results of one command.
 MAX_ENTRY_RESULT_BYTES = 128 << 20  # The same for all commands of one log entry.
-MAX_READ_ROWS = 4_000_000  # Rows that the comparisons and reads of one command go through. A large row counts more.
+MAX_READ_ROWS = 4_000_000  # Rows that the comparisons and ranges of one command go through. A large row counts more.
 MAX_STORED_RESULT_BYTES = 4 << 20  # A session stores no reply with larger results.
 SMALL_RESULT_BYTES: Final = 64 << 10  # Results up to this size are built on all members, so that they can be compared.
 PAIR_BYTES: Final = 100  # The size that each key in a result counts in addition to its name and value.
@@ -66,8 +66,9 @@ class Cost:
                 while puts:
                     insort(self._puts, puts.pop())
                 self._add_read(table, operation, revision)
-            elif type(operation) is DeleteRange and operation.prev_kv:
-                self._add_read(table, Range(operation.key, operation.range_end), revision)
+            elif type(operation) is DeleteRange and (operation.prev_kv or operation.range_end):
+                deleted = Range(operation.key, operation.range_end, count_only=not operation.prev_kv)
+                self._add_read(table, deleted, revision)
 
     def _add_put(self, table: TableView, put: Put) -> int:
         """Count a put that reads its key. Returns the size of the new value."""

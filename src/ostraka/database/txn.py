@@ -12,7 +12,9 @@ Departs: etcd's server crashes if a transaction deletes "all keys from k on" and
 from __future__ import annotations
 
 import operator
+from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from ostraka.database import error_messages, lease, mvcc
@@ -185,11 +187,17 @@ class _WrittenKeys:
     def __init__(self) -> None:
         self.put: set[bytes] = set()
         self.deleted: set[bytes] = set()
-        self.ranges: set[tuple[bytes, bytes]] = set()
+        self.ranges: set[tuple[bytes, bytes]] = set()  # Ranges are only added.
+        self._starts: list[bytes] = []  # The starts of `ranges`, sorted.
+        self._ends: list[bytes] = []  # For each start, the highest end of the ranges up to it.
 
     def deletes(self, key: bytes) -> bool:
         # As in etcd, a range with the open end b"\0" is treated as if it had no keys.
-        return key in self.deleted or any(start <= key < end for start, end in self.ranges)
+        if len(self._starts) < len(self.ranges):
+            ranges = sorted(self.ranges)
+            self._starts, self._ends = [start for start, _ in ranges], list(accumulate([end for _, end in ranges], max))
+        at = bisect_right(self._starts, key)
+        return key in self.deleted or (at > 0 and key < self._ends[at - 1])
 
 
 def _duplicate_key_error(operations: tuple[Operation | None, ...], written: _WrittenKeys) -> InvalidTxn | None:

@@ -26,6 +26,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from ostraka.database.commands import HistoryPage, KeyValue
+from ostraka.database.mvcc import UNREAD
 from ostraka.database.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
 
@@ -38,6 +39,7 @@ class WatchLimits(msgspec.Struct, frozen=True):
     batch_bytes: int = 256 << 10  # Bytes of one read of the history and of one response, unless one revision has more.
     stream_bytes: int = 1 << 20  # Unsent bytes of a stream, above which it is full.
     pending_bytes: int = 64 << 20  # Bytes of changes kept for the next round; above it, watchers read the history.
+    previous_bytes: int = 64 << 20  # Bytes of previous values in one revision. Further ones stay `UNREAD`.
 
 
 _revision: Final = attrgetter("revision")
@@ -432,7 +434,9 @@ class Watchers:
             revision = change.revision
             ranges = index.containing(change.key)
             if any(watched.prev_kv for watched in ranges):
-                change = Change(revision, change.key, self._previous_value(change, latest), change.new)
+                has_room = bytes_left > -self._limits.previous_bytes
+                old = self._previous_value(change, latest) if has_room else UNREAD
+                change = Change(revision, change.key, old, change.new)
                 bytes_left -= 0 if change.old is None else len(change.old.value)
             if ranges:
                 latest[change.key] = change.new

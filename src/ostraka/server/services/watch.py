@@ -31,7 +31,7 @@ from ostraka.database.commands import (
     ReadHistory,
     ReadStatus,
 )
-from ostraka.database.mvcc import OPEN_END
+from ostraka.database.mvcc import OPEN_END, UNREAD
 from ostraka.database.users import Caller
 from ostraka.database.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watch_index import Interval, interval_of
@@ -60,6 +60,7 @@ WATCH_OVERHEAD_BYTES: Final = 1 << 10
 TOO_MANY_WATCHES: Final = (
     f"ostraka: the watches of this member take {MAX_WATCH_BYTES >> 20} MiB: watch ranges in the place of single keys"
 )
+PREVIOUS_TOO_LARGE: Final = "ostraka: revision {} has more than 64 MiB of previous values: watch it without prev_kv"
 
 
 class Watch:
@@ -315,9 +316,11 @@ class WatchStream:
             end = OPEN_END if stop is None else stop
             refusal = None if watch.ended else refusal_now(watch.user, start, end, self._service.keyspace)
             if refusal is not None:
-                self._remove_watch(watch)
-                header = self._member.packer.header(self._watchers.revision)
-                self._send(canceled_watch(header, watch.id, cancel_reason(refusal)))
+                self._cancel_with(watch, cancel_reason(refusal))
+
+    def _cancel_with(self, watch: StreamWatch, reason: str) -> None:
+        self._remove_watch(watch)
+        self._send(canceled_watch(self._member.packer.header(self._watchers.revision), watch.id, reason))
 
     def _remove_watch(self, watch: StreamWatch) -> None:
         if self.watches.pop(watch.id, None) is not None:
@@ -358,6 +361,9 @@ class WatchStream:
         view, call = watcher.filter, self.call
         made = batch.packed.get(view)
         if made is None:
+            if view.prev_kv and any(change.old is UNREAD for change in view.select(batch.changes)):
+                self._cancel_with(watcher, PREVIOUS_TOO_LARGE.format(batch.changes[-1].revision))
+                return 0
             events = b"".join(_events(batch, view))
             made = batch.packed[view] = self._member.packer.header(batch.revision), events
         header, packed = made

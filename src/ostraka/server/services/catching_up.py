@@ -57,7 +57,7 @@ def stream_after_catching_up(
     stream = WaitingStream(call, handler)
     waiting = _WaitingCall(member, call, groups, stream.begin)
     waiting.deadline = None
-    member.host.clock.call_soon(waiting.check)
+    member.host.clock.call_soon(call.guarded(waiting.check))
     return stream
 
 
@@ -85,7 +85,7 @@ class _WaitingCall:
             tally.started += 1
             refuse(call, tally, refusal, "nothing was done: this member has not caught up since its start")
         else:
-            member.host.clock.call_at(now + CHECK_INTERVAL, self.check)
+            member.host.clock.call_at(now + CHECK_INTERVAL, call.guarded(self.check))
 
     def _refusal(self, now: Instant) -> Refusal | None:
         if self._member.failed is not None or self._member.is_stopping:

@@ -25,7 +25,7 @@ PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", 
 
 ELSEWHERE = {
     "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
-    "docs/backup.md": r"ostraka recover ",  # tests/process/test_recover.py
+    "docs/backup.md": r"ostraka (recover|serve) ",  # tests/process/test_recover.py, tests/backup/test_etcd_directory.py
     "docs/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/cli.md": r"",  # tests/cli/test_auth.py
     "docs/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from ostraka.database.commands import DeleteRange, Keyspace, Put, Txn
+from ostraka.database.commands import DeleteRange, Put, Txn
 from ostraka.database.watch import EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watch_index import interval_of
 from ostraka.errors import Refused
@@ -19,10 +19,9 @@ from ostraka.sharding.commands import BeginMove, Drop, Prepare, Split, TxnId, Wr
 from ostraka.sharding.steps import Propose
 from tests.database.dict_table import DictTable
 from tests.node.small_cluster import Cluster
-from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
+from tests.sharding.local_keyspace import KEYSPACE, LEFT, RIGHT, LocalKeyspace
 
 KEYS = (b"a", b"b", b"x", b"z")
-KEYSPACE = Keyspace("orders", 1, LEDGER, (LEFT, RIGHT), (b"m",), (1,))
 
 
 class Feed:

@@ -10,7 +10,8 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces import Keyspaces, OpenKeyspace
 from ostraka.transport.http2.client import Outcome as Ending
-from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
+from tests.sharding.local_keyspace import KEYSPACE as ORDERS_KEYSPACE
+from tests.sharding.local_keyspace import LocalKeyspace
 
 from .scripted import ME, OTHER, World
 
@@ -41,8 +42,7 @@ class ShardedWorld(World):
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
         self.local = LocalKeyspace()
-        keyspace = Keyspace("orders", 1, LEDGER, (LEFT, RIGHT), (b"m",), (1,))
-        orders = OpenKeyspace(self.local.host, keyspace, self.local.groups, 5 * SECOND)
+        orders = OpenKeyspace(self.local.host, ORDERS_KEYSPACE, self.local.groups, 5 * SECOND)
         self.open = OpenKeyspaces(self, {"orders": orders})
         self.member.keyspaces = self.open  # type: ignore[assignment]
         peers = ((ME, ("http://127.0.0.1:1",)), (OTHER, ("http://127.0.0.1:2",)))

@@ -671,12 +671,8 @@ def test_pbft_refuses_sharded_keyspaces(world):
 
 def test_a_description_has_groups_leaders_and_ranges(world):
     found = world.end(DESCRIBE, etcd.KeyspaceDescribeRequest(name="orders"))
-    assert [(each.id, each.ledger, each.leader) for each in found.groups] == [
-        (2, True, 1),
-        (3, False, 1),
-        (4, False, 1),
-    ]
-    assert [(each.key, each.range_end, each.group) for each in found.ranges] == [(b"", b"m", 3), (b"m", b"", 4)]
+    assert [(each.id, each.ledger, each.leader) for each in found.groups] == [(2, True, 1), (3, False, 1)]
+    assert [(each.key, each.range_end, each.group) for each in found.ranges] == [(b"", b"m", 2), (b"m", b"", 3)]
     assert world.end(DESCRIBE, etcd.KeyspaceDescribeRequest(name="x"))[0] == Status.NOT_FOUND
 
 
@@ -691,18 +687,18 @@ def test_ranges_are_split_moved_and_merged_while_they_are_watched(world):
     stream = watch(world)
     first = world.sharded(PUT, etcd.PutRequest(key=b"c", value=b"1")).header.revision
     world.end(split, etcd.KeyspaceSplitRequest(name="orders", key=b"b"))
-    assert ranges(world) == [(b"", 3), (b"b", 3), (b"m", 4)]
-    world.end(move, etcd.KeyspaceMoveRequest(name="orders", key=b"b", group=4))
+    assert ranges(world) == [(b"", 2), (b"b", 2), (b"m", 3)]
+    world.end(move, etcd.KeyspaceMoveRequest(name="orders", key=b"b", group=3))
     for _ in range(200):
-        if ranges(world) == [(b"", 3), (b"b", 4), (b"m", 4)]:
+        if ranges(world) == [(b"", 2), (b"b", 3), (b"m", 3)]:
             break
         world.local.run(world.local.gateway.tidy())
     last = world.sharded(PUT, etcd.PutRequest(key=b"c", value=b"2")).header.revision
     let_events_arrive(world)
     assert events(stream) == [(first, b"c", b"1", None), (last, b"c", b"2", b"1")]
     for path, request, text in (
-        (move, etcd.KeyspaceMoveRequest(name="orders", key=b"x", group=3), "no range begins with b'x'"),
-        (move, etcd.KeyspaceMoveRequest(name="orders", key=b"m", group=9), "give one of 3, 4"),
+        (move, etcd.KeyspaceMoveRequest(name="orders", key=b"x", group=2), "no range begins with b'x'"),
+        (move, etcd.KeyspaceMoveRequest(name="orders", key=b"m", group=9), "give one of 2, 3"),
         (merge, etcd.KeyspaceMergeRequest(name="orders", key=b"b"), "ostraka: the ranges have different owners"),
     ):
         status, message = world.end(path, request)

@@ -13,7 +13,7 @@ from ostraka.model.ids import SECOND
 from ostraka.server.services import sharded_point_reads
 from ostraka.server.services.sharded_point_reads import parse_point_read
 from ostraka.sharding.commands import ReadClock
-from tests.sharding.local_keyspace import LEDGER, LEFT
+from tests.sharding.local_keyspace import LEDGER, RIGHT
 
 from .sharded import ORDERS, ShardedWorld
 
@@ -84,11 +84,11 @@ def test_reads_of_one_turn_share_a_read_index(monkeypatch):
 def test_a_key_is_read_at_once_only_if_the_answer_is_final():
     world = ShardedWorld()
     local, keyspace = world.local, world.open["orders"]
-    local.run(local.gateway.execute(Put(b"k", b"v")))
-    assert keyspace.read_now(local.groups[LEDGER].query(ReadClock()), b"k") is None, "a committed write is no version"
+    local.run(local.gateway.execute(Put(b"x", b"v")))
+    assert keyspace.read_now(local.groups[LEDGER].query(ReadClock()), b"x") is None, "a committed write is no version"
     local.advance(SECOND)
     snapshot = local.groups[LEDGER].query(ReadClock())
-    assert keyspace.read_now(snapshot, b"k").kvs[0].value == b"v"
-    assert keyspace.read_now(snapshot, b"k", snapshot.timestamp + 1) is None, "the timestamp is in the future"
-    behind = replace(snapshot, needed={LEFT: local.groups[LEFT].applied + 1})
-    assert keyspace.read_now(behind, b"k") is None, "this replica lacks an entry with a prepare"
+    assert keyspace.read_now(snapshot, b"x").kvs[0].value == b"v"
+    assert keyspace.read_now(snapshot, b"x", snapshot.timestamp + 1) is None, "the timestamp is in the future"
+    behind = replace(snapshot, needed={RIGHT: local.groups[RIGHT].applied + 1})
+    assert keyspace.read_now(behind, b"x") is None, "this replica lacks an entry with a prepare"

@@ -3,35 +3,34 @@
 from __future__ import annotations
 
 import random
-from functools import partial
 
 from ostraka.consensus.raft import RAFT
+from ostraka.database.commands import Keyspace
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
+from ostraka.node.keyspaces import machines
 from ostraka.node.step_runner import StepRunner
-from ostraka.sharding.commands import KeyRange, ListPrepared, OwnedRange, decode_command
+from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
 from ostraka.sharding.coordinator import Gateway
-from ostraka.sharding.ledger import Ledger, LedgerShard
-from ostraka.sharding.shard import Shard
 from ostraka.storage.identity import Identity
 from ostraka.storage.memory_store import MemoryStore
 from tests.node.scripted import ManualClock, ManualDisk, ManualNetwork
 
-LEDGER, LEFT, RIGHT = 2, 3, 4
-"""The groups. `LEFT` owns the keys before "m", and `RIGHT` the others."""
+LEDGER = LEFT = 2
+RIGHT = 3
+"""The groups. As in each keyspace that a release creates, the ledger is the first data group."""
 
 RANGES = {LEFT: KeyRange(b"", b"m"), RIGHT: KeyRange(b"m", b"")}
+KEYSPACE = Keyspace("orders", 1, LEDGER, (LEFT, RIGHT), (b"m",), (1,))
 
 
 class LocalKeyspace:
     """One node with all groups of a keyspace. `run` lets time pass until a work has ended."""
 
-    def __init__(self, left: int = LEFT) -> None:
-        """`left`: the group that owns the keys before "m". It can be the ledger."""
-        self.ranges = {left: RANGES[LEFT], RIGHT: RANGES[RIGHT]}
+    def __init__(self) -> None:
         self.clock, self.disk = ManualClock(), ManualDisk()
         self.host = Host(
             identity=Identity(7, 1, 100),
@@ -43,19 +42,13 @@ class LocalKeyspace:
             addresses={1: "http://1"},
             upkeep=FlushPolicy(),
         )
-        owned = tuple([OwnedRange(*keys, 1, ((0, group),)) for group, keys in self.ranges.items()])
-        ledger = partial(Ledger, groups=(left, RIGHT), ranges=owned)
-        machines = {LEDGER: ledger}
-        machines |= {group: partial(Shard, group=group, ranges=((keys, 1),)) for group, keys in self.ranges.items()}
-        if left == LEDGER:
-            machines[LEDGER] = partial(LedgerShard, ledger=ledger, shard=machines[LEDGER])
         self.groups = {
             group: self.host.open_group(group, RAFT, machine, Members((1,)), Settings())
-            for group, machine in machines.items()
+            for group, machine in machines(KEYSPACE).items()
         }
         self.host.start()
         self.runner = StepRunner(self.host, self.groups, 5 * SECOND)
-        self.gateway = Gateway(LEDGER, (left, RIGHT), 1, 1)
+        self.gateway = Gateway(LEDGER, (LEFT, RIGHT), 1, 1)
         self.syncs = 0
         self.advance(3 * SECOND)  # Elect leaders.
         self.proposed = []  # All commands since then, in their order.
@@ -108,4 +101,4 @@ class LocalKeyspace:
 
     def locks(self):
         """The transactions with locks in each data group."""
-        return {group: self.groups[group].query(ListPrepared()) for group in self.ranges}
+        return {group: self.groups[group].query(ListPrepared()) for group in RANGES}

@@ -88,15 +88,14 @@ def prepare(keyspace, txn, name, first_start=0):
 
 def test_a_put_needs_two_rounds_before_its_answer_and_one_afterwards(keyspace):
     before = keyspace.syncs
-    assert keyspace.run(keyspace.gateway.execute(Put(b"a", b"1"))) == PutDone(2)
+    assert keyspace.run(keyspace.gateway.execute(Put(b"z", b"1"))) == PutDone(2)
     assert keyspace.syncs == before + 2
     assert keyspace.kinds() == [Execute, Decide]
     keyspace.advance(MILLISECOND)
     assert keyspace.kinds() == [Execute, Decide, Resolve] and keyspace.locks() == {LEFT: (), RIGHT: ()}
 
 
-def test_a_put_to_the_ledgers_own_keys_needs_one_round():
-    keyspace = LocalKeyspace(left=LEDGER)
+def test_a_put_to_the_ledgers_own_keys_needs_one_round(keyspace):
     before = keyspace.syncs
     assert keyspace.run(keyspace.gateway.execute(Put(b"a", b"1"))) == PutDone(2)
     assert keyspace.syncs == before + 1 and keyspace.kinds() == [PrepareAndDecide]
@@ -122,7 +121,7 @@ def test_a_command_that_fails_leaves_no_locks(keyspace):
 def test_writers_of_one_key_take_turns_without_refusals(keyspace):
     """The next writer's command follows in the same log entry as the release of the lock."""
     before = keyspace.syncs
-    started = [keyspace.start(keyspace.gateway.execute(Put(b"a", b"%d" % number))) for number in range(10)]
+    started = [keyspace.start(keyspace.gateway.execute(Put(b"z", b"%d" % number))) for number in range(10)]
     replies = keyspace.finish(*started)
     assert [reply.revision for reply in replies] == list(range(2, 12))
     assert keyspace.syncs == before + 20
@@ -131,8 +130,8 @@ def test_writers_of_one_key_take_turns_without_refusals(keyspace):
 
 def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
     """Its writers pass the key on among themselves, and yet a writer on another node gets its turn."""
-    busy = [keyspace.start(keyspace.gateway.execute(Put(b"a", b"%d" % number))) for number in range(100)]
-    other = keyspace.start(Gateway(LEDGER, (LEFT, RIGHT), 2, 1).execute(Put(b"a", b"other")))
+    busy = [keyspace.start(keyspace.gateway.execute(Put(b"z", b"%d" % number))) for number in range(100)]
+    other = keyspace.start(Gateway(LEDGER, (LEFT, RIGHT), 2, 1).execute(Put(b"z", b"other")))
     keyspace.finish(other)
     assert not all(busy)
     keyspace.finish(*busy)
@@ -230,7 +229,7 @@ def test_transactions_that_read_a_changed_key_give_up_before_they_lock_anything(
         keyspace.turn()
     assert [type(result) for [result] in works] == [Committed, *[Conflict] * 9]
     keyspace.advance(MILLISECOND)
-    assert keyspace.kinds() == [Prepare, Prepare, Decide, Resolve, Resolve]
+    assert keyspace.kinds() == [Prepare, PrepareAndDecide, Resolve]
 
 
 def test_a_repeated_request_is_executed_once(keyspace):
@@ -245,8 +244,7 @@ def test_a_repeated_request_is_executed_once(keyspace):
     assert keyspace.run(gateway.snapshot()).timestamp == blind[0].timestamp
 
 
-def test_a_ledger_with_keys_needs_fewer_commands():
-    keyspace = LocalKeyspace(left=LEDGER)
+def test_a_ledger_with_keys_needs_fewer_commands(keyspace):
     before = keyspace.syncs
     keyspace.run(keyspace.gateway.commit(1, (key(b"a"),), (put(b"a", b"1"), put(b"b", b"1")), b"1"))
     assert keyspace.syncs == before + 1 and keyspace.kinds() == [PrepareAndDecide]
@@ -260,13 +258,12 @@ def test_a_ledger_with_keys_needs_fewer_commands():
     assert not any(keyspace.locks().values()) and values(keyspace) == {"a": "2", "b": "1", "z": "2"}
 
 
-def test_locks_in_a_ledger_with_keys_end_before_a_commit():
+def test_locks_in_a_ledger_with_keys_end_before_a_commit(keyspace):
     """A crashed coordinator holds the locks. Younger transactions abort its transaction after a second.
 
     If a younger transaction has locks in another group, its first attempt is aborted. The ledger records this, so that
     nothing can commit the attempt later.
     """
-    keyspace = LocalKeyspace(left=LEDGER)
     dead = Prepare(TxnId(1, 9, 9, 1), 1, (), (put(b"a", b"dead"),))
     for attempt, names in enumerate((b"a", b"az"), start=1):
         keyspace.run(propose(LEDGER, dead))
@@ -540,7 +537,7 @@ def test_the_deletion_of_a_missing_key_is_no_conflict(keyspace):
 @pytest.mark.parametrize("refused", [Resolve, PrepareAndDecide])
 def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
     """The first decision is delayed, and its repetition meets a lock. Then a proposal finds no leader."""
-    keyspace, delayed, refusals = LocalKeyspace(left=LEDGER), [], []
+    keyspace, delayed, refusals = LocalKeyspace(), [], []
     keyspace.run(propose(LEDGER, Prepare(TxnId(1, 0, 0, 0), 1, (), (put(b"a", b"dead"),))))
 
     def fail(error):
@@ -565,9 +562,8 @@ def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
 # ---- Time limits -----------------------------------------------------------------------------------------------------
 
 
-def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed():
+def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed(keyspace):
     """After the refusal, the disk completes no more syncs. So the lock's holder can't be aborted."""
-    keyspace = LocalKeyspace(left=LEDGER)
     keyspace.run(propose(LEDGER, Prepare(TxnId(1, 9, 9, 1), 1, (), (put(b"a", b"dead"),))))
     result = keyspace.start(keyspace.gateway.execute(Put(b"a", b"1")))
     while PrepareAndDecide not in keyspace.kinds():
@@ -581,13 +577,13 @@ def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed():
 
 def test_a_request_without_an_answer_was_not_executed_unless_the_ledger_was_asked(keyspace):
     """The disk is stuck, either from the beginning or from the decision on."""
-    works = [keyspace.start(keyspace.gateway.execute(Put(b"a", b"1")))]
+    works = [keyspace.start(keyspace.gateway.execute(Put(b"y", b"1")))]
     keyspace.clock.run()
     keyspace.clock.advance(keyspace.clock.time + 6 * SECOND)
     assert isinstance(works[0][0], TimedOut)
     keyspace.advance(SECOND)
     del keyspace.proposed[:]
-    result = keyspace.start(keyspace.gateway.execute(Put(b"b", b"1")))
+    result = keyspace.start(keyspace.gateway.execute(Put(b"z", b"1")))
     while Execute not in keyspace.kinds():
         keyspace.turn()
     keyspace.clock.run()
@@ -596,4 +592,4 @@ def test_a_request_without_an_answer_was_not_executed_unless_the_ledger_was_aske
     keyspace.advance(SECOND)
     assert keyspace.locks() == {LEFT: (), RIGHT: ()}
     [outcome] = keyspace.groups[LEDGER].query(ReadOutcomes((TxnId(1, 1, 1, 2),)))
-    assert (b"b" in [each.encode() for each in values(keyspace)]) == (outcome.timestamp > 0)
+    assert (b"z" in [each.encode() for each in values(keyspace)]) == (outcome.timestamp > 0)

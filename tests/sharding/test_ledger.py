@@ -5,11 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from ostraka.database.commands import Failure
+from ostraka.database.commands import Failure, Put
 from ostraka.model.ids import SECOND
 from ostraka.sharding.commands import (
     ABORTED,
     Abort,
+    AbortRequest,
     BeginMove,
     Busy,
     Changed,
@@ -17,7 +18,6 @@ from ostraka.sharding.commands import (
     Done,
     EndMove,
     ExecutedBefore,
-    Floor,
     Floored,
     Forgotten,
     ListPrepared,
@@ -34,14 +34,14 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.ledger import DIFFERENT_OWNERS, RANGE_CHANGED, RECENT_OWNER, UNKNOWN_GROUP
 
-from .local_group import LocalGroup, key, make_ledger, make_ledger_shard, prepare, txn
+from .local_group import LocalGroup, key, make_ledger_shard, prepare, txn
 
 HOUR = 3600 * SECOND
 
 
 @pytest.fixture
 def ledger() -> LocalGroup:
-    return LocalGroup(make_ledger)
+    return LocalGroup(make_ledger_shard)
 
 
 def forget(ledger: LocalGroup, floor: int) -> None:
@@ -132,14 +132,14 @@ def test_a_request_is_refused_an_hour_after_its_first_attempt(ledger):
     assert ledger.do(Decide(txn(2), (), b"request", 1)) == ExecutedBefore(2)
     ledger.now += 1
     ledger.do(Sweep())
-    assert not [key for key in ledger.table.rows if key[:1] in b"qf"]
+    assert not [key for key in ledger.table.rows if key.startswith((b"lq", b"lf"))]
     assert ledger.do(Decide(txn(2), (), b"request", 1)) == ledger.read(ReadRequest(b"request", 1)) == Forgotten()
     assert type(ledger.do(Decide(txn(2), ()))) is Outcome
 
 
 def test_old_outcomes_are_deleted_in_steps(ledger):
     def rows() -> int:
-        return sum(key[:1] == b"t" for key in ledger.table.rows)
+        return sum(key.startswith(b"lt") for key in ledger.table.rows)
 
     ledger.submit(*[Decide(txn(1, number), ()) for number in range(250)])
     forget(ledger, 2)
@@ -149,8 +149,17 @@ def test_old_outcomes_are_deleted_in_steps(ledger):
     assert rows() == 3
 
 
+def test_an_aborted_request_is_forgotten_with_the_transactions_of_its_start(ledger):
+    ledger.do(AbortRequest(b"request", 1))
+    ledger.machine.load(ledger.table)
+    assert ledger.do(Decide(txn(1), (), b"request", 1)) == Forgotten()
+    forget(ledger, 2)
+    ledger.do(AbortRequest(b"late", 1))
+    assert not any(key.startswith(b"lr") for key in ledger.table.rows)
+
+
 def test_unknown_groups_and_commands_change_nothing(ledger):
-    for command in (Decide(txn(1), ((2, 1), (9, 1))), Floored(9, 5), Floor(5)):
+    for command in (Decide(txn(1), ((2, 1), (9, 1))), Floored(9, 5), Put(b"a")):
         assert type(ledger.do(command)) is Failure
     assert ledger.clock() == 1
     assert ledger.outcome(txn(1)) is None

@@ -46,7 +46,7 @@ LARGE = bytes(100_000)
 @pytest.fixture(params=[11, 12])
 def keyspace(request):
     """A keyspace in a cluster that is being upgraded, or has been."""
-    keyspace = LocalKeyspace(left=LEDGER)
+    keyspace = LocalKeyspace()
     keyspace.gateway = Gateway(LEDGER, (LEDGER, RIGHT), 1, 1, lambda: request.param)
     return keyspace
 
@@ -259,7 +259,7 @@ def puts_and_ranges(gateway, size):
 @pytest.mark.parametrize("request_of", [deletions_and_puts, overlapping_reads, puts_and_ranges])
 def test_the_work_for_a_request_grows_like_its_size(request_of):
     def work(size):
-        keyspace = LocalKeyspace(left=LEDGER)
+        keyspace = LocalKeyspace()
         return calls_of(lambda: keyspace.run(request_of(keyspace.gateway, size)))
 
     assert work(800) < 6 * work(200)
@@ -267,7 +267,7 @@ def test_the_work_for_a_request_grows_like_its_size(request_of):
 
 def test_puts_of_an_etcd_transaction_read_nothing_and_cost_about_as_much_as_a_commit():
     writes = (*puts(500), *puts(500, b"z"))
-    one, other = LocalKeyspace(left=LEDGER), LocalKeyspace(left=LEDGER)
+    one, other = LocalKeyspace(), LocalKeyspace()
     commit = calls_of(lambda: one.run(one.gateway.commit(0, (), writes, b"request")))
     assert calls_of(lambda: do(other, Txn((), tuple(Put(write.key) for write in writes)))) < 1.7 * commit
     assert [command.reads for command in other.proposed if isinstance(command, Prepare)] == [()]

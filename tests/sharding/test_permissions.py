@@ -15,7 +15,7 @@ from ostraka.sharding.permissions import PermissionsChanged, check, permitted, r
 from ostraka.sharding.reads import fresh_snapshot
 from ostraka.sharding.steps import Propose
 
-from .local_group import LocalGroup, make_ledger
+from .local_group import LocalGroup, make_ledger_shard
 from .local_keyspace import LEDGER, LocalKeyspace
 
 KNOWN, NEXT = 3, 5  # The versions that the gateway has used, and that the ledger requires later.
@@ -35,6 +35,7 @@ def works(gateway, start):
     compare = Txn((Compare(b"a"),), (Range(b"a"),), (Range(b"z"),))
     return {
         "put": lambda: gateway.execute(Put(b"a", b"2")),
+        "put in the other group": lambda: gateway.execute(Put(b"y", b"2")),
         "put in two groups": lambda: gateway.execute(Txn((), (Put(b"a", b"2"), Put(b"z", b"2")))),
         "failed put": lambda: gateway.execute(Put(b"z", b"", ignore_value=True)),
         "deletion of nothing": lambda: gateway.execute(DeleteRange(b"z")),
@@ -89,12 +90,12 @@ def test_a_change_during_a_write_is_noticed_by_the_ledger(keyspace):
     committed = refused = 0
     for turns in range(12):
         started = keyspace.start(
-            permitted(LEDGER, KNOWN + 2 * turns, keyspace.gateway.execute(Put(b"k", b"%d" % turns)))
+            permitted(LEDGER, KNOWN + 2 * turns, keyspace.gateway.execute(Put(b"x", b"%d" % turns)))
         )
         for _ in range(turns):
             keyspace.turn()
         keyspace.run(require(LEDGER, KNOWN + 2 * turns + 1))
-        written = (b"k", b"%d" % turns) in data(keyspace)
+        written = (b"x", b"%d" % turns) in data(keyspace)
         while not started:
             keyspace.turn()
         assert isinstance(started[0], PutDone if written else PermissionsChanged)
@@ -103,7 +104,7 @@ def test_a_change_during_a_write_is_noticed_by_the_ledger(keyspace):
 
 
 def test_a_ledger_with_keys_commits_nothing_with_old_permissions():
-    keyspace = LocalKeyspace(left=LEDGER)
+    keyspace = LocalKeyspace()
     commit = keyspace.gateway.commit(1, (), (Write(b"a", b"1", 0),), REQUEST)
     assert keyspace.run(permitted(LEDGER, KNOWN, commit)).timestamp == 2
     keyspace.run(require(LEDGER, NEXT))
@@ -145,9 +146,9 @@ def test_a_local_read_uses_the_permissions_of_the_state_that_it_reads(keyspace):
 
 
 def test_the_required_version_survives_a_restart():
-    group = LocalGroup(make_ledger)
+    group = LocalGroup(make_ledger_shard)
     group.do(Sweep())
-    assert b"zp" not in group.table.rows, "the rows are those of version 3 until users are changed"
+    assert b"lzp" not in group.table.rows, "the rows are those of version 3 until users are changed"
     group.do(RequirePermissions(NEXT))
     group.do(RequirePermissions(KNOWN))
     group.machine.load(group.table)

@@ -169,8 +169,12 @@ class World:
         self.jumped = 0
         self.counts: Counter[str] = Counter()
         self.trace: list[tuple[Any, ...]] = []
-        first = LEDGER if seed % 2 else LEDGER + 1  # In half of the worlds, the ledger also has keys.
-        self.data = [first + number for number in range(groups)]
+        # In half of the worlds, the ledger has none of the first ranges. So transactions also use two other groups.
+        self.data = (
+            [LEDGER + number for number in range(groups)]
+            if seed % 2
+            else [*range(LEDGER + 1, LEDGER + 1 + groups), LEDGER]
+        )
         bounds = [b"", *splits, b""]
         self.owners = [
             (KeyRange(start, end), self.data[number % groups]) for number, (start, end) in enumerate(pairwise(bounds))
@@ -191,9 +195,7 @@ class World:
         ranges = [OwnedRange(*owned, 1, ((0, owner),)) for owned, owner in self.owners]
         ledger = partial(Ledger, groups=self.data, ranges=ranges)
         shard = partial(Shard, group=group, ranges=[(owned, 1) for owned, owner in self.owners if owner == group])
-        if group != LEDGER:
-            return shard(table)
-        return LedgerShard(table, ledger, shard) if group in self.data else ledger(table)
+        return LedgerShard(table, ledger, shard) if group == LEDGER else shard(table)
 
     # ---- Time --------------------------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from ostraka.database import results
 from ostraka.database.commands import (
     COMMAND_VERSION,
     CompactDone,
@@ -127,6 +128,7 @@ class Gateway:
         self._cleanup: Final = Cleanup(ledger, self.data)
         self._moves: Final = Moves(ledger)
         self.balancer: Final = Balancer(ledger, self.data)
+        self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # Those in the ledger, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
 
     # ---- Reads -------------------------------------------------------------------------------------------------------
@@ -367,11 +369,12 @@ class Gateway:
         keys: list[bytes] = []
         for start, end in merged(ranges):
             query = Range(start, end or OPEN_END, keys_only=True)
-            found = yield from read_snapshot(self.ledger, snapshot, query, at, share, overlay.MAX_DELETED_BYTES)
+            found = yield from read_snapshot(self.ledger, snapshot, query, at, share, results.MAX_RESULT_BYTES)
             if isinstance(found, Failure):
                 return overlay.DELETION_TOO_LARGE if found is RANGE_TOO_LARGE else found
             keys += [pair.key for pair in found.kvs]
-        return keys
+        size = sum(map(len, keys)) + overlay.DELETED_KEY_BYTES * len(keys)
+        return overlay.DELETION_TOO_LARGE if size > overlay.MAX_DELETED_BYTES else keys
 
     def _earlier_result(
         self, request: bytes, start: Timestamp, first_start: Timestamp, reply: Reply | None
@@ -399,6 +402,11 @@ class Gateway:
                 f"{what} was changed after this transaction had read it; the transaction was not executed: run it again"
             )
         raise Conflict("the transaction took too long, and was not executed: run it again")
+
+    def end_reservation(self, request: bytes) -> Work[None]:
+        """Release the locks of a request's reservation in the ledger, unless that was done: see `reservations`."""
+        if request in self.ending_reservations:
+            yield Start(propose(self.ledger, self.ending_reservations.pop(request)))
 
     # ---- Upkeep ------------------------------------------------------------------------------------------------------
 
@@ -473,6 +481,7 @@ class Gateway:
             decide = Decide(txn, tuple(locked), request, first_start)
             if own is None:
                 return (yield from self._decide(decide))
+            yield from self.end_reservation(request)
             reply = yield from self._decide(decide, own=own)
             if isinstance(reply, Busy):
                 yield from wait_for_holder(self.ledger, self.ledger, reply, (first_start, txn))

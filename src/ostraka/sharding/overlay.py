@@ -7,17 +7,18 @@ from heapq import merge
 from typing import Final
 
 from ostraka.database.commands import Code, Failure
-from ostraka.database.results import PAIR_BYTES
 from ostraka.model.machine import TableView
 from ostraka.sharding.commands import KeyRange
 from ostraka.sharding.sorted_keys import SortedKeys
 
-MAX_DELETED_BYTES = 32 << 20
-"""Maximum size of the keys that one request deletes. Each becomes an intent, and may be part of a log entry."""
+MAX_DELETED_BYTES = 16 << 20
+"""Maximum size of the keys that one request deletes. Each member needs about 15 times as much memory to store this."""
+DELETED_KEY_BYTES: Final = 50
+"""The size that each deleted key counts in addition to its length."""
 DELETION_TOO_LARGE: Final = Failure(
     Code.RESOURCE_EXHAUSTED,
-    f"ostraka: this request would delete more than {MAX_DELETED_BYTES >> 20} MiB of keys, with {PAIR_BYTES} bytes more "
-    "for each key: delete smaller ranges; nothing was done",
+    f"ostraka: this request would delete more than {MAX_DELETED_BYTES >> 20} MiB of keys, with "
+    f"{DELETED_KEY_BYTES} bytes more for each key: delete smaller ranges; nothing was done",
 )
 
 
@@ -63,7 +64,7 @@ class Overlay:
         self._written[key] = None
         self._order.add(key)
         if key[:1] == b"c":
-            self.deleted_bytes += PAIR_BYTES + len(key) - 1
+            self.deleted_bytes += DELETED_KEY_BYTES + len(key) - 1
             if self._is_limited and self.deleted_bytes > MAX_DELETED_BYTES:
                 raise TooManyDeletions
 

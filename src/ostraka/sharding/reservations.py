@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
 from ostraka.sharding.coordinator import Committed, Gateway
@@ -68,9 +69,19 @@ def end_and_commit(
     """End a reservation, and `commit` its transaction, which has read at `start`."""
     yield from snapshot_since(gateway.ledger, start)  # So that `commit` need not wait for it.
     # Each group ends it in the entry that locks the keys for the commit. So no other transaction can lock them first.
+    end = Resolve(((_txn_id(reserved, request), ABORTED),))
     for group in gateway.data:
-        yield Start(propose(group, Resolve(((_txn_id(reserved, request), ABORTED),))))
-    return (yield from commit)
+        if group == gateway.ledger:  # Its keys come last, after all other groups have answered.
+            gateway.ending_reservations[request] = end
+        else:
+            yield Start(propose(group, end))
+    try:
+        done = yield from commit
+    except OstrakaError:
+        yield from gateway.end_reservation(request)
+        raise
+    yield from gateway.end_reservation(request)
+    return done
 
 
 def _txn_id(start: Timestamp, request: bytes) -> TxnId:

@@ -99,7 +99,7 @@ SWEEP_CHANGES_PER_ENTRY: Final = 40
 SWEEP_CHANGES_PER_COMMAND: Final = 200
 """Maximum number of changes that each `CompactHistory` reads, to remove compacted versions."""
 
-MAX_ENTRY_DELETED_BYTES = 64 << 20
+MAX_ENTRY_DELETED_BYTES = 16 << 20
 """Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail."""
 MAX_ENTRY_PREVIOUS_BYTES = 8 << 20
 """Maximum size of the previous values in the changes of one entry. Watches read further ones from the history."""

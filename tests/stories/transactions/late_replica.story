@@ -12,6 +12,8 @@ ledger: Sweep → Swept
 ledger: Sweep → Swept
 G1: Floor → Done
 G2: Floor → Done
+ledger: Floor → Done
+ledger: Floored → Done
 ledger: Floored → Done
 ledger: Floored → Done
 

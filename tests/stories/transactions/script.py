@@ -10,8 +10,8 @@
     lag N GROUP                       from now on, n`N`'s replica of this group applies only what somebody waits for
     wait SECONDS                      let time pass
 
-Group G1 owns the keys before "b", and G2 the others. The transcript shows each command that a group executes, with its
-reply. T1, T2 … are attempts of transactions.
+Group G1 owns the keys before "b", and G2 the others; the ledger has no range. The transcript shows each command that a
+group executes, with its reply. T1, T2 … are attempts of transactions.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Stage(World):
             case ["read", *keys, "at", node]:
                 self._read(int(node), [key.encode() for key in keys])
             case ["locks"]:
-                for group in self.data:
+                for group in self.data[:-1]:  # The last one is the ledger.
                     holders = self._leaders[group].machine.read(c.ListPrepared(), self._leaders[group].table)
                     self.say(f"G{group - LEDGER}: {f'locks of {self.name(holders[0])}' if holders else 'no locks'}")
             case ["tidy", node]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -28,3 +29,22 @@ def test_numbers_that_no_request_can_have_are_refused():
         asyncio.run(AsyncCounter(nowhere).add(-(10**20)))
     with pytest.raises(Refused, match="read=-1"):
         AsyncBucket(nowhere, "hits", Quorums(read=-1), None)
+
+
+def test_each_change_has_the_context_of_the_last_read_or_change():
+    sent = []
+
+    async def unary(path, request, timeout, **options):
+        sent.append(request)
+        return etcd.BucketGetResponse(context=b"%d" % len(sent))
+
+    async def use():
+        calls = SimpleNamespace(unary=unary, loop=asyncio.get_running_loop(), timeout=1)
+        cart = AsyncBucket(calls, "cart", Quorums(), None).set("alice")
+        await cart.value()
+        await cart.add("x")
+        await cart.remove("x")
+        await cart.delete()
+
+    asyncio.run(use())
+    assert [(each.context, each.observed) for each in sent[1:]] == [(b"", b"1"), (b"", b"2"), (b"3", b"")]

@@ -9,7 +9,7 @@ from ostraka.buckets.requests import Change, Changed, Get
 from ostraka.buckets.ring_changes import drop
 from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
-from ostraka.errors import Overloaded, Refused
+from ostraka.errors import Overloaded, Refused, TooFewReplicas
 from ostraka.model.buckets import ValueType
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
@@ -126,6 +126,18 @@ def test_nobody_waits_for_a_member_whose_disk_is_lost(cluster):
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
     with pytest.raises(Refused, match="no other member could store the data"):
         drop(drop(drop(ring(cluster), 1), 2), 3)
+
+
+def test_a_member_that_lags_in_the_default_group_acknowledges_no_write_to_a_deleted_bucket(monkeypatch):
+    cluster = with_bucket(Cluster(), quorum=1)
+    leader = cluster.leader(DEFAULT_GROUP)
+    lagging = next(node for node in cluster.nodes.values() if node is not leader)
+    monkeypatch.setattr(lagging.buckets, "_configure", lambda driver: None)
+    before, done = leader.buckets.known().buckets, []
+    cluster.do(c.DeleteBucket("hits"))
+    leader.buckets.announce_deletion(before, lambda: done.append(True))
+    cluster.until(lambda: done)
+    assert isinstance(ask(cluster, lagging.number, Change(1, b"k", Add(1))), TooFewReplicas)
 
 
 def test_the_number_of_pending_requests_is_limited(cluster, monkeypatch):

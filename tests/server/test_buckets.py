@@ -148,6 +148,71 @@ def test_a_key_has_the_permissions_of_its_path(world):
     assert end(world, CHANGE, ADD) == (Status.INVALID_ARGUMENT, "etcdserver: user name is empty")
 
 
+def test_users_list_only_buckets_of_which_they_may_read_a_key(world):
+    for name in ("car", "cart", "cart-2"):
+        command = CreateBucket(name, CART.type, 2, 1, 1, 1, True, (ME, OTHER))
+        world.group.propose(Request(encode(command)), lambda reply, error: None)
+    world.group.decide()
+    root = enable(world)
+    ann = log_in(world, "ann")
+
+    def listed(token):
+        outcomes = world.call(LIST, etcd.BucketListRequest(), token=token)
+        world.settle()
+        return [each.name for each in etcd.BucketListResponse.FromString(outcomes[0].body).buckets]
+
+    assert listed(ann) == []
+    grant(world, "ab", READ, b"/buckets/cart/alice", b"", token=root)
+    assert (listed(ann), listed(root)) == (["cart"], ["car", "cart", "cart-2"])
+
+
+def test_only_root_may_exceed_the_limits_of_values(world):
+    root = enable(world)
+    ann = log_in(world, "ann")
+    grant(world, "ab", READWRITE, b"/buckets/cart/", b"/buckets/cart0", token=root)
+    request = etcd.BucketChangeRequest(bucket="cart", key=b"k", operation=ADD.operation, restores=True)
+    assert end(world, CHANGE, request, token=ann)[0] == Status.PERMISSION_DENIED
+    world.call(CHANGE, request, token=root)
+    assert world.asked[0][0].restores
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"age_ms": 1 << 45, "request": bytes(16)},
+        {"age_ms": (1 << 64) - 1},
+        {"session": Tokens(CLUSTER, "", Session).pack(Session(((1, (1 << 64) - 1, {7: 1}),)))},
+        {"session": Tokens(CLUSTER, "", Session).pack(Session(((1 << 40, 0, {7: 1}),)))},
+        {"context": b"\x94\x01\x01\x01\x93\x80\xc0" + b"\x91" * 100_000 + b"\x00"},
+        {"observed": b"nonsense"},
+    ],
+    ids=lambda fields: next(iter(fields)),
+)
+def test_odd_numbers_and_tokens_are_refused_or_fit_into_a_frame(world, fields):
+    outcomes = world.call(CHANGE, etcd.BucketChangeRequest(bucket="cart", key=b"k", operation=ADD.operation, **fields))
+    if outcomes:
+        assert outcomes[0].status == Status.INVALID_ARGUMENT
+    else:
+        [(request, _)] = world.asked
+        assert request.age < 1 << 62 and request.session is None
+
+
+def test_a_domain_and_a_name_have_a_limited_length(world):
+    world.group.propose(Request(encode(CreateBucket("new", CART.type, 2, 1, 1, 1, True, (ME, OTHER)))), print)
+    world.group.decide()
+    request = etcd.BucketChangeRingRequest(member=ME, domain="x" * 100_000)
+    assert end(world, "/ostraka.v1.Buckets/ChangeRing", request)[0] == Status.INVALID_ARGUMENT
+    assert end(world, CREATE, etcd.BucketCreateRequest(name="x" * 100_000))[0] == Status.INVALID_ARGUMENT
+
+
+def test_the_largest_element_can_be_removed_with_a_context(world):
+    change = etcd.BucketSetChange(remove=[bytes(world.member.max_request_bytes - 24)])
+    request = etcd.BucketChangeRequest(bucket="cart", key=b"k", operation=etcd.BucketOperation(change_set=change))
+    assert request.ByteSize() <= world.member.max_request_bytes
+    request.context = Tokens(CLUSTER, "", Seen).pack(Seen({1 << 60: 1 << 50}), 1)
+    assert not world.call(CHANGE, request) and world.asked
+
+
 def test_a_client_can_not_invent_a_session(world):
     """Readers of a row get the session of its writer. With a forged one, they wait for writes that don't exist."""
     seen, tokens = Session(((1, 0, {7: 1 << 60}),)), Tokens(CLUSTER, "session", Session)

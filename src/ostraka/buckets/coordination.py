@@ -12,12 +12,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from ostraka.buckets import reading, scanning, writing
+from ostraka.buckets.data import MAX_ROW_BYTES
 from ostraka.buckets.fetching import when_fetched
 from ostraka.buckets.messages import Beat, Forward, Forwarded
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Failed, Get, Scan, error, failed, received
 from ostraka.buckets.sessions import when_caught_up
 from ostraka.buckets.tasks import MAX_TASKS, Task
+from ostraka.buckets.values.types import stored_size
+from ostraka.buckets.values.write import RESTORE_FACTOR
 from ostraka.errors import (
     MembersChanged,
     NotExecuted,
@@ -47,7 +50,9 @@ def handle(replica: BucketReplica, request: BucketRequest, wall_clock: int, repl
     bucket = replica.buckets.get(request.bucket)
     if bucket is None:
         text = f"there is no bucket {request.bucket}: it was deleted, or this member does not know it yet"
-        reply(Refused(f"{text}; nothing was done"))
+        # A member that asks for a deleted bucket lags. Soon it knows if there is a new one with the same name.
+        kind = MembersChanged if forwarded else TooFewReplicas if request.bucket in replica.data.deleted else Refused
+        reply(kind(f"{text}; nothing was done"))
         return
     if (objection := _objection(bucket, request)) is not None:
         reply(Refused(objection))
@@ -80,6 +85,11 @@ def _objection(bucket: Bucket, request: BucketRequest) -> str | None:
                 f"W = {write} and durable W = {durable} are not possible: durable W is at least 1, W is at least "
                 f"durable W, and bucket {bucket.name} has {bucket.replicas} replicas"
             )
+        if stored_size(request.operation) > MAX_ROW_BYTES * (RESTORE_FACTOR if request.restores else 1):
+            return (
+                f"the change has more than {MAX_ROW_BYTES >> 20} MiB, because each element counts with the names of "
+                "its fields: use shorter names, or several keys; nothing was done"
+            )
         return None
     if isinstance(request, Scan) and not (0 <= request.partition < PARTITIONS and 1 <= request.limit <= 1000):
         return f"partitions are from 0 to {PARTITIONS - 1}, and limits from 1 to 1000"
@@ -101,7 +111,8 @@ def _coordinate(
         elif isinstance(request, Get):
             reading.begin(replica, bucket, request, reply)
         else:
-            when_fetched(replica, bucket, request.key, request.seen, partial(write, request))
+            _, durable_write = writing.quorum_sizes(bucket, request)
+            when_fetched(replica, bucket, request, durable_write, partial(write, request))
 
     def write(change: Change, refusal: OstrakaError | None) -> None:
         if refusal is not None:

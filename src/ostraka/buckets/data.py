@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
 from typing import Final
 
 import msgspec
@@ -15,7 +14,7 @@ from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.sessions import join
-from ostraka.buckets.store import ROW, TOMBSTONE, Store, key_in, row_key, span
+from ostraka.buckets.store import DELETED, ROW, TOMBSTONE, Store, key_in, row_key, span
 from ostraka.buckets.values import Cell, is_deleted, merge
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count
@@ -25,7 +24,7 @@ MAX_READ_BYTES: Final = 1 << 20
 """The size of rows after which a part of a partition ends. The rest comes with the next one."""
 
 MAX_ROW_BYTES = 16 << 20
-"""The size from which a row can't grow any more. Members send one another whole rows, each in one frame."""
+"""The size above which no change lets a row grow. Members send one another whole rows, each in one frame."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_row: Final = msgspec.msgpack.Decoder(Row).decode
@@ -56,10 +55,18 @@ class Data:
         self._clocks: Final[dict[tuple[Count, int], int]] = {}  # Digests of clocks.
         self._digests: Final[dict[Count, list[int | None]]] = {}  # For each partition, the digest of rows and clocks.
         self.tombstones = sum(1 for _ in self.store.scan(TOMBSTONE, TOMBSTONE + b"\xff"))
+        # Buckets that were deleted. After a start, the default group may still have them for a while.
+        self.deleted: Final = {int.from_bytes(place[1:], "big") for place, _ in self.store.scan(DELETED, b"y")}
 
     def open(self, bucket: Count, is_new: bool) -> None:
         """Begin to maintain the trees of a bucket."""
         self.trees[bucket] = Tree(bucket, self.store, self._recent, is_new)
+
+    def close(self, bucket: Count) -> None:
+        """Note that a bucket was deleted. It gets no further rows."""
+        self.deleted.add(bucket)
+        self.store.put(DELETED + bucket.to_bytes(4, "big"), b"")
+        self.trees.pop(bucket, None)
 
     # ---- Rows --------------------------------------------------------------------------------------------------------
 
@@ -68,10 +75,10 @@ class Data:
         found = self.store.get(row_key(bucket, key))
         return None if found is None else decoded(found)
 
-    def may_replace(self, bucket: Count, key: bytes, row: Row) -> bool:
-        """False if the row of a key would grow, and has `MAX_ROW_BYTES` already."""
-        size = len(self.store.get(row_key(bucket, key)) or b"")
-        return size < MAX_ROW_BYTES or len(_encode(row)) <= size
+    def may_replace(self, bucket: Count, key: bytes, row: Row, factor: int) -> bool:
+        """False if the row of a key would grow, and have more than `factor` times `MAX_ROW_BYTES`."""
+        size = len(_encode(row))
+        return size <= factor * MAX_ROW_BYTES or size <= len(self.store.get(row_key(bucket, key)) or b"")
 
     def put(self, bucket: Count, key: bytes, row: Row | None) -> None:
         """Replace the row of a key. None removes it."""
@@ -80,7 +87,8 @@ class Data:
         if old == new:
             return
         self.store.put(place, new)
-        self.trees[bucket].update(place, old, new)
+        if bucket not in self.deleted:
+            self.trees[bucket].update(place, old, new)
         self._digests.setdefault(bucket, [None] * PARTITIONS)[partition_of(key)] = None
         was_deleted = old is not None and is_deleted(decoded(old).cell)
         now_deleted = row is not None and is_deleted(row.cell)
@@ -95,6 +103,8 @@ class Data:
         refused, unless it was requested after the last removal. `purges`: `Knowledge.purges` when it was requested.
         Even then, it may come from an older copy of a disk. So entries that were certainly deleted are left out.
         """
+        if bucket not in self.trees:
+            return False
         partition = partition_of(key)
         old, known = self.row(bucket, key), self.knowledge(bucket, partition)
         present, entries = {} if old is None else old.cell.context, row.cell.entries
@@ -116,14 +126,8 @@ class Data:
         start, stop = rows_of(bucket, root_of(partition))
         if after is not None:
             start = row_key(bucket, after) + b"\0"
-        found: list[tuple[bytes, Row]] = []
-        size = 0
-        for place, value in self.store.scan(start, stop):
-            if len(found) >= limit or size >= MAX_READ_BYTES:
-                return found, False
-            found.append((key_in(place), decoded(value)))
-            size += len(value)
-        return found, True
+        found, is_last = _page(self.store.scan(start, stop), limit)
+        return [(key_in(place), decoded(value)) for place, value in found], is_last
 
     def below(self, bucket: Count, node: int) -> Iterator[tuple[bytes, bytes]]:
         """The encoded rows below a node of the bucket's tree, with their places."""
@@ -135,13 +139,13 @@ class Data:
         value = None if place is None else self.store.get(place)
         return None if place is None or value is None else (place, value)
 
-    def tombstones_of(self, bucket: Count, after: bytes, limit: int) -> list[tuple[bytes, Row]]:
-        """The next tombstones of a bucket after the one with this key; empty: from the beginning."""
+    def tombstones_of(self, bucket: Count, after: bytes, limit: int) -> tuple[list[tuple[bytes, Row]], bool]:
+        """As `rows`, for the tombstones of a bucket. `after`: empty for the first ones."""
         start, stop = (TOMBSTONE + place[1:] for place in span(bucket, 0, 0))
         if after:
             start = TOMBSTONE + row_key(bucket, after)[1:] + b"\0"
-        places = [place for place, _ in islice(self.store.scan(start, stop), limit)]
-        return [(key_in(place), decoded(self.store.get(ROW + place[1:]) or b"")) for place in places]
+        found, is_last = _page(self.store.scan(start, stop), limit)
+        return [(key_in(place), decoded(self.store.get(ROW + place[1:]) or b"")) for place, _ in found], is_last
 
     def drop(self, bucket: Count, partition: int, limit: int) -> bool:
         """Remove rows of a partition, at most `limit`. Returns whether all are removed."""
@@ -203,6 +207,18 @@ class Data:
     def has_changed(self) -> bool:
         """True if this turn has changed something."""
         return bool(self._changed) or self.store.has_changed
+
+
+def _page(rows: Iterator[tuple[bytes, bytes]], limit: int) -> tuple[list[tuple[bytes, bytes]], bool]:
+    """The first rows that fit into one message, and whether they are all."""
+    found: list[tuple[bytes, bytes]] = []
+    size = 0
+    for place, value in rows:
+        if len(found) >= limit or size >= MAX_READ_BYTES:
+            return found, False
+        found.append((place, value))
+        size += len(place) + len(value)
+    return found, True
 
 
 def _knowledge_key(bucket: Count, partition: int) -> bytes:

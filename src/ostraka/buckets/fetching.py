@@ -1,7 +1,7 @@
-"""Fetching a key's row, before a change by a client that has read a state which this replica lacks.
+"""Fetching a key's row, before a change that must override writes which this replica may lack.
 
 A change removes only entries that its coordinator has. Without this, an element that the client has read elsewhere
-would survive its own deletion.
+would survive its own removal.
 """
 
 from __future__ import annotations
@@ -12,10 +12,13 @@ from typing import TYPE_CHECKING, Final
 from ostraka.buckets.causality import Seen, includes, joined
 from ostraka.buckets.messages import ReadDone
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.requests import Change
 from ostraka.buckets.surveys import Survey
+from ostraka.buckets.values.types import loses_to_concurrent
+from ostraka.consensus.quorum import at_least
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
-from ostraka.model.ids import SECOND, Count
+from ostraka.model.ids import SECOND
 
 if TYPE_CHECKING:
     from ostraka.buckets.replica import BucketReplica
@@ -23,38 +26,52 @@ if TYPE_CHECKING:
 FETCH_TIMEOUT: Final = 1 * SECOND
 
 Then = Callable[[OstrakaError | None], None]
-"""Is called with None if the replica has what the client has read, otherwise with the reason to refuse the change."""
+"""Is called with None if the replica has the necessary writes, otherwise with the reason to refuse the change."""
 
 
-def when_fetched(replica: BucketReplica, bucket: Bucket, key: bytes, seen: Seen | None, then: Then) -> None:
-    """Call `then` once the replica has all writes of the key that the client has read."""
-    if seen is None or _has(replica, bucket.number, key, seen):
+def when_fetched(replica: BucketReplica, bucket: Bucket, request: Change, durable_write: int, then: Then) -> None:
+    """Call `then` once the replica has all writes of the key that the client has read, or may have read.
+
+    A client without a context may have read the key with R. So R owners are asked, but no more than the write needs.
+    """
+    if request.seen is not None:
+        fetching = _Fetching(replica, bucket, request.key, request.seen, 1, then)
+    elif loses_to_concurrent(bucket.type, request.operation):
+        owners = replica.owners(bucket, partition_of(request.key)).coordinators
+        read = min(bucket.read, durable_write, sum(map(replica.is_reachable, owners)))
+        fetching = _Fetching(replica, bucket, request.key, request.observed or Seen({}), read, then)
+    else:
+        then(None)
+        return
+    if fetching.is_complete():
         then(None)
     else:
-        replica.tasks.begin(_Fetching(replica, bucket, key, seen, then), replica.now)
-
-
-def _has(replica: BucketReplica, bucket: Count, key: bytes, seen: Seen) -> bool:
-    row = replica.data.row(bucket, key)
-    needed = joined(seen.context, {} if seen.own is None else dict([seen.own]))
-    known = replica.knowledge(bucket, partition_of(key)).seen  # It also has the writes of removed tombstones.
-    return includes(joined(known, {} if row is None else row.cell.context), needed)
+        replica.tasks.begin(fetching, replica.now)
 
 
 class _Fetching(Survey):
     """Asks the other owners for the key's row."""
 
-    def __init__(self, replica: BucketReplica, bucket: Bucket, key: bytes, seen: Seen, then: Then) -> None:
+    def __init__(self, replica: BucketReplica, bucket: Bucket, key: bytes, seen: Seen, read: int, then: Then) -> None:
+        """`read`: the number of owners whose rows are needed, this one included."""
+
         def proceed(answers: list[ReadDone] | None) -> None:
             text = (
-                "the client has read a state of this key that this member lacks, and the owners that have it can't be "
-                "reached: ask another member, or read the key again; nothing was written"
+                "this member may lack writes of this key that the client has read, and the owners that have them can't "
+                "be reached: ask another member, or read the key again; nothing was written"
             )
             then(TooFewReplicas(text) if answers is None else None)
 
         super().__init__(replica, bucket, key, FETCH_TIMEOUT, proceed)
-        self._seen: Final = seen
+        self._needed: Final = joined(seen.context, {} if seen.own is None else dict([seen.own]))
+        self._read: Final = read
 
     def is_complete(self) -> bool:
         """True if the replica has the client's writes, or if no owner has them: then they are deleted or lost."""
-        return _has(self._replica, self._bucket.number, self._key, self._seen) or super().is_complete()
+        replica, number, partition = self._replica, self._bucket.number, partition_of(self._key)
+        row = replica.data.row(number, self._key)
+        # The clock also has the writes of removed tombstones.
+        known = joined(replica.knowledge(number, partition).seen, {} if row is None else row.cell.context)
+        whole = {replica.id, *(node for node, answer in self._answers.items() if answer.whole)}
+        has_read = at_least(self._read, replica.owners(self._bucket, partition).coordinators)
+        return (includes(known, self._needed) and has_read(whole)) or super().is_complete()

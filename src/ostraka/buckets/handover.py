@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from ostraka.buckets.causality import Context
 from ostraka.buckets.placement import PARTITIONS, Owners
 from ostraka.buckets.requests import Configure
+from ostraka.buckets.store import span
 from ostraka.buckets.tasks import Task
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.ids import MILLISECOND, Count, Duration, Instant, NodeId
@@ -135,7 +136,7 @@ def adopt_buckets(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
     """Open new buckets, and remove the data of deleted ones."""
     data, numbers = replica.data, replica.data.store.numbers
     for bucket in buckets:
-        if bucket.number in replica.buckets:
+        if bucket.number in replica.buckets or bucket.number in data.deleted:
             continue
         is_new = bucket.number > numbers.bucket
         replica.buckets[bucket.number] = bucket
@@ -145,11 +146,26 @@ def adopt_buckets(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
                 data.knowledge(bucket.number, partition).whole = False
                 data.changed(bucket.number, partition)
     for number in sorted(replica.buckets.keys() - {each.number for each in buckets}):
-        del replica.buckets[number]
-        replica.tasks.begin(_Dropping(replica, number, range(PARTITIONS)), replica.now)
+        delete_bucket(replica, number)
     replica.has_empty_disk = False
     numbers.bucket = max([numbers.bucket, *(each.number for each in buckets)])
     data.store.save_numbers()
+
+
+def delete_bucket(replica: BucketReplica, number: Count) -> None:
+    """Stop to serve a bucket for ever, and remove its data in steps."""
+    replica.buckets.pop(number, None)
+    replica.data.close(number)
+    for partition in range(PARTITIONS):
+        _forget(replica, number, partition)  # The rows count no more for the reads of members that lag.
+    replica.tasks.begin(_Dropping(replica, number, range(PARTITIONS)), replica.now)
+
+
+def continue_deletions(replica: BucketReplica) -> None:
+    """After a start, remove the remaining rows of deleted buckets."""
+    for number in sorted(replica.data.deleted):
+        if next(replica.data.store.scan(*span(number, 0, 0)), None) is not None:
+            delete_bucket(replica, number)
 
 
 def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
@@ -214,5 +230,3 @@ class _Dropping(Task):
                 _forget(replica, self._bucket, partition)
             self._partitions.pop()
         replica.tasks.end(self)
-        if bucket is None:
-            del replica.data.trees[self._bucket]

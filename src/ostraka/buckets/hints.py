@@ -45,7 +45,7 @@ class Hints:
         self.count = self.size = 0
         self.homes: Final[dict[NodeId, int]] = {}  # The number of hints for each owner.
         for place, value in store.scan(HINT, HINT + b"\xff" * 9):
-            self._count(place, 1, len(value))
+            self._count(place, 1, len(place) + len(value))
 
     def _count(self, place: bytes, rows: int, size: int) -> None:
         home = int.from_bytes(place[1:9], "big")
@@ -60,7 +60,7 @@ class Hints:
         place = _place(home, row_key(bucket, key))
         old = self._store.get(place)
         new = _encode(merged(None if old is None else decoded(old), row))
-        size = len(new) - len(old or b"")
+        size = len(new) - len(old) if old is not None else len(place) + len(new)
         if self.size + size > MAX_HINT_BYTES or (old is None and self.count >= MAX_HINTS):
             return False
         self._store.put(place, new)
@@ -70,13 +70,12 @@ class Hints:
     def next(self, home: NodeId) -> list[tuple[bytes, bytes]]:
         """The next hints for an owner, all of one bucket."""
         start = HINT + home.to_bytes(8, "big")
-        found = list(islice(self._store.scan(start, start + b"\xff" * 13), _BATCH_ROWS))
-        batch, size = [], 0
-        for place, value in found:
-            if place[9:13] != found[0][0][9:13] or size >= _BATCH_BYTES:
+        batch, size = list[tuple[bytes, bytes]](), 0
+        for place, value in islice(self._store.scan(start, start + b"\xff" * 13), _BATCH_ROWS):
+            if (batch and place[9:13] != batch[0][0][9:13]) or size >= _BATCH_BYTES:
                 break
             batch.append((place, value))
-            size += len(value)
+            size += len(place) + len(value)
         return batch
 
     def remove(self, hints: list[tuple[bytes, bytes]]) -> None:
@@ -84,7 +83,7 @@ class Hints:
         for place, value in hints:
             if self._store.get(place) == value:
                 self._store.put(place, None)
-                self._count(place, -1, -len(value))
+                self._count(place, -1, -len(place) - len(value))
 
 
 def _place(home: NodeId, row: bytes) -> bytes:

@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Final
 
 from ostraka.buckets.placement import PARTITION_BITS, PARTITIONS
-from ostraka.buckets.store import Store, span
+from ostraka.buckets.store import MAX_KEY_BYTES, Store, span
 from ostraka.model.ids import Count
 
 CHILD_BITS: Final = 2
@@ -67,7 +67,9 @@ class RecentChanges:
         self._earlier: dict[int, bytes] = {}
 
     def add(self, change: int, place: bytes) -> None:
-        """Remember the change of a row."""
+        """Remember the change of a row, unless its key is long."""
+        if len(place) > MAX_KEY_BYTES:
+            return
         if len(self._places) >= MAX_RECENT_CHANGES:
             self._places, self._earlier = {}, self._places
         self._places[change & _MASK] = place

@@ -193,6 +193,7 @@ class AskDeleted(Message, frozen=True, tag=15):
     epoch: Count
     bucket: Count
     rows: tuple[tuple[bytes, int], ...]  # Keys and digests.
+    is_whole_bucket: bool = False  # The bucket was deleted. The receiver deletes it before it answers.
 
 
 class Deleted(Message, frozen=True, tag=16):

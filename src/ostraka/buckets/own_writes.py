@@ -8,8 +8,9 @@ from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change
 from ostraka.buckets.retries import place_of
-from ostraka.buckets.sessions import join
+from ostraka.buckets.sessions import dependencies, join
 from ostraka.buckets.values import Delta, applied, change
+from ostraka.buckets.values.write import RESTORE_FACTOR
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket
 
@@ -30,11 +31,13 @@ def change_own_row(
     # Numbers that follow the time of day are above them.
     count = max(data.store.numbers.write, known.seen.get(actor, 0), wall_clock // _NUMBER_INTERVAL) + 1
     cell = None if old is None else old.cell
-    delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, replica.hybrid_time(wall_clock))
+    time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
+    delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, time, factor)
     changed = applied(cell, delta)
     assert changed is not None, f"write {count} of {actor} does not follow from its own state"
-    row = Row(changed, join(None if old is None else old.after, request.session))
-    if not data.may_replace(bucket.number, request.key, row):
+    row = Row(changed, join(None if old is None else old.after, dependencies(request.session)))
+    # A removal may let the row grow a little, by its context and its session.
+    if not data.may_replace(bucket.number, request.key, row, 2 * RESTORE_FACTOR if delta.only_removes() else factor):
         raise Refused("the value is too large to grow further: divide it among several keys; nothing was done")
     data.store.numbers.write = count
     data.put(bucket.number, request.key, row)

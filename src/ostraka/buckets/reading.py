@@ -13,7 +13,7 @@ from ostraka.buckets.messages import Read, ReadDone, Row, Store, Stored
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.requests import Found, Get, Session
-from ostraka.buckets.sessions import join, session_of
+from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.values import is_deleted, value
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
@@ -76,9 +76,9 @@ class _Reading(QuorumRead):
         row, session = self._row, self._request.session
         if row is None:
             return Found(None, Seen({}), session or Session())
-        read = session_of(self._bucket.number, self._partition, row.cell.context)
+        session = after_seeing(session, self._bucket.number, self._partition, row, self._replica.data.deleted)
         found = None if is_deleted(row.cell) else value(self._bucket.type, row.cell)
-        return Found(found, Seen(row.cell.context), join(session, read, row.after))
+        return Found(found, Seen(row.cell.context), session)
 
 
 def on_read(replica: BucketReplica, sender: NodeId, message: Read) -> None:

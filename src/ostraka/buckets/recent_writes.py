@@ -10,13 +10,11 @@ from collections import OrderedDict
 from itertools import takewhile
 from typing import Final
 
-from ostraka.buckets.store import row_key
+from ostraka.buckets.store import MAX_KEY_BYTES, row_key
 from ostraka.model.ids import Count, Instant
 
 MAX_RECENT_WRITES: Final = 50_000
 """The maximum number of keys in the list. Anti-entropy finds older writes. The list is in memory."""
-MAX_KEY_BYTES: Final = 1 << 10
-"""The maximum size of a key in the list. Anti-entropy finds the writes of longer keys, too."""
 
 
 class RecentWrites:

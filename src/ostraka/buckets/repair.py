@@ -76,7 +76,8 @@ def _must_wait(replica: BucketReplica, peer: NodeId) -> bool:
 
 def compare(replica: BucketReplica, bucket: Bucket, peer: NodeId, partitions: Iterable[int] | None = None) -> None:
     """Begin to compare these partitions, or all, unless a comparison with this peer and bucket is in progress."""
-    if not replica.data.trees[bucket.number].is_ready or not replica.is_reachable(peer):
+    tree = replica.data.trees.get(bucket.number)
+    if tree is None or not tree.is_ready or not replica.is_reachable(peer):
         return
     if partitions is None and (_must_wait(replica, peer) or _gives_way(replica, bucket.number, peer)):
         return
@@ -153,7 +154,7 @@ class Comparison(Task):
         self._replica.tasks.wake(self, self._replica.now + RESEND_INTERVAL)
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
-        if not isinstance(message, Compared) or message.step != self._step:
+        if not isinstance(message, Compared) or message.step != self._step or self._bucket not in self._replica.buckets:
             return
         if self.is_summary:
             self.is_summary, self._attempts = False, 0
@@ -213,7 +214,7 @@ class Comparison(Task):
             key, length = self._missing.popitem()
             if (row := self._replica.data.row(self._bucket, key)) is not None:
                 found.append((key, row))
-                size += max(length, MIN_ROW_BYTES)
+                size += max(len(key) + length, MIN_ROW_BYTES)
         if found:
             self._replica.send(self._peer, Store(0, self._epoch, self._bucket, tuple(found)))
 
@@ -287,11 +288,11 @@ def _differences(data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks,
                 if size >= MAX_REPLY_BYTES:
                     nodes.append(Node(node.node, tree.sum(node.node)))  # The next answer has the other rows.
                     break
-                size += max(len(value), MIN_ROW_BYTES)
+                size += max(len(place) + len(value), MIN_ROW_BYTES)
                 rows.append((key_in(place), decoded(value)))
         elif node.rows is None and (change := data.changed_row(tree.sum(node.node) - node.sum)) is not None:
             place, value = change  # The sender lacks only this change.
-            size += max(len(value), MIN_ROW_BYTES)
+            size += max(len(place) + len(value), MIN_ROW_BYTES)
             rows.append((key_in(place), decoded(value)))
         else:
             sums = [each.to_bytes(_DIGEST_BYTES, "big") for each in tree.sums_below(node.node)]

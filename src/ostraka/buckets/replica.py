@@ -17,6 +17,7 @@ import msgspec
 
 from ostraka.buckets import (
     coordination,
+    deletions,
     hints,
     messages,
     reading,
@@ -27,16 +28,16 @@ from ostraka.buckets import (
     tombstones,
     writing,
 )
-from ostraka.buckets.causality import Actor, includes
+from ostraka.buckets.causality import Actor, Context, includes
 from ostraka.buckets.clocks import Knowledge
 from ostraka.buckets.data import Data
-from ostraka.buckets.handover import Handover, adopt_ring, on_configure
+from ostraka.buckets.handover import Handover, adopt_ring, continue_deletions, on_configure
 from ostraka.buckets.hints import Hints
 from ostraka.buckets.peers import Peers
 from ostraka.buckets.placement import PARTITIONS, Owners, Placement
 from ostraka.buckets.recent_writes import RecentWrites
 from ostraka.buckets.records import AnyRecord
-from ostraka.buckets.requests import Answer, Ask, BucketReply, Configure, Session
+from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, Configure, Scanned, Session
 from ostraka.buckets.retries import RememberedRequests
 from ostraka.buckets.store import row_key
 from ostraka.buckets.tasks import Tasks
@@ -96,6 +97,7 @@ class BucketReplica:
         self.requests: Final = RememberedRequests(self.data.store, now)
         self.hints: Final = Hints(self.data.store)
         self.confirmed: Final[set[tuple[Count, int]]] = set()  # Buckets and partitions: see `actors`.
+        self.lost: Final[dict[tuple[Count, int], Context]] = {}  # Sessions' writes: those that it lacks are lost.
         self.handover: Final = Handover(self)
         self.comparisons: Final[dict[tuple[Count, NodeId], repair.Comparison]] = {}
         self.visits: Final[dict[tuple[Count, NodeId], repair.Visit]] = {}  # By bucket and peer.
@@ -113,6 +115,7 @@ class BucketReplica:
         self._open: Final[set[Token]] = set()  # Requests of own clients without an answer.
         self._has_failed = False
         self.tasks.begin(Upkeep(self), now)
+        continue_deletions(self)
 
     # ---- The driver's interface --------------------------------------------------------------------------------------
 
@@ -185,7 +188,10 @@ class BucketReplica:
                 self.peers.set_time(event.wall_clock, self.now)
                 self._open.add(event.token)
                 reply = partial(self._answer, event.token)
-                coordination.handle(self, event.request, event.wall_clock, reply, forwarded=False)
+                if isinstance(event.request, Announce):
+                    deletions.announce(self, event.request.bucket, partial(reply, Scanned((), None)))
+                else:
+                    coordination.handle(self, event.request, event.wall_clock, reply, forwarded=False)
             case Configure():
                 on_configure(self, event)
                 self.configured_at = self.now

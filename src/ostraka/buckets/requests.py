@@ -26,7 +26,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     session that reads them also sees the writes that they depend on.
     """
 
-    seen: tuple[tuple[Count, int, Context], ...] = ()  # (bucket, partition, context), sorted.
+    seen: tuple[tuple[Count, int, Context], ...] = ()  # (bucket, partition, context), sorted. See `sessions`.
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -50,6 +50,8 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag=2):
     session: Session | None = None
     request: bytes = b""  # A random id. A retry with the same id is counted once. Empty: never retry the request.
     age: Duration = 0  # The time since the first attempt with this id; 0: this is the first one.
+    observed: Seen | None = None  # In the place of `seen`: the change overrides these writes, and may override more.
+    restores: bool = False  # The value is from a backup. It may exceed the limits by `values.write.RESTORE_FACTOR`.
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -64,6 +66,12 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
     limit: int = 1000  # The maximum number of keys to look at, deleted ones included: from 1 to 1000.
     read: int = 0
     waits: bool = False  # Wait also for all other owners that can be reached.
+
+
+class Announce(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """Tell all members that the default group has deleted this bucket. Reply: an empty `Scanned`."""
+
+    bucket: Count
 
 
 BucketRequest = Get | Change | Scan
@@ -138,7 +146,7 @@ class Ask(Event, frozen=True, gc=False):
     """A request of this member's own client. The token is answered exactly once, in `Answer`."""
 
     token: Token
-    request: BucketRequest
+    request: BucketRequest | Announce
     wall_clock: int  # The time of day in nanoseconds since 1970. Only last-writer-wins registers use it.
 
 

@@ -107,6 +107,8 @@ class Rights:
             name, kind = map(bytes, self.place[index : index + 2])
             operation = ChangeMap(((name, ValueType(kind.decode()), operation),))
         replica = self.replica
+        if self.bucket.number not in replica.buckets:
+            return
         with suppress(NotExecuted):  # The value is at a limit. Then the rights stay where they are.
             request = Change(self.bucket.number, self.key, operation)
             change_own_row(replica, self.bucket, request, replica.peers.time_of_day(replica.now))

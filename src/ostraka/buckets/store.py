@@ -15,6 +15,7 @@ the exact bytes.
 | `n` | `Numbers`, which each record contains |
 | `q`, number | the place of a request, in the order of arrival |
 | `r`, bucket, partition, id | a request: `retries.Remembered` |
+| `x`, bucket | empty: the bucket was deleted |
 """
 
 from __future__ import annotations
@@ -35,7 +36,10 @@ from ostraka.model.machine import Table
 ROW: Final = b"c"
 TOMBSTONE: Final = b"d"
 HINT: Final = b"h"
+DELETED: Final = b"x"
 _NUMBERS: Final = b"n"
+MAX_KEY_BYTES: Final = 1 << 10
+"""The maximum size of a key in the lists of recent writes and changes. Anti-entropy finds longer keys without them."""
 
 
 class Numbers(msgspec.Struct, array_like=True):

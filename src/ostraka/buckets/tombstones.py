@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from ostraka.buckets.causality import joined
 from ostraka.buckets.data import digest_of
+from ostraka.buckets.handover import delete_bucket
 from ostraka.buckets.messages import AskDeleted, Deleted, Purge
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.tasks import Task
@@ -30,8 +31,8 @@ def collect(replica: BucketReplica) -> None:
     """Ask for the next tombstones of each bucket."""
     for bucket in replica.buckets.values():
         after = replica.last_tombstones.get(bucket.number, b"")
-        found = replica.data.tombstones_of(bucket.number, after, MAX_ROWS)
-        replica.last_tombstones[bucket.number] = found[-1][0] if len(found) == MAX_ROWS else b""
+        found, is_last = replica.data.tombstones_of(bucket.number, after, MAX_ROWS)
+        replica.last_tombstones[bucket.number] = b"" if is_last else found[-1][0]
         questions: dict[tuple[NodeId, ...], dict[bytes, int]] = {}
         for key, row in found:
             owners = replica.owners(bucket, partition_of(key))
@@ -92,6 +93,8 @@ class _Collection(Task):
 
 def on_ask_deleted(replica: BucketReplica, sender: NodeId, message: AskDeleted) -> None:
     """Confirm the tombstones that this replica has, too. The answer waits until they are on disk."""
+    if message.is_whole_bucket:
+        delete_bucket(replica, message.bucket)
     keys = [key for key, digest in message.rows if _has(replica, message.bucket, key, digest)]
     replica.send(sender, Deleted(message.number, tuple(keys)))
 

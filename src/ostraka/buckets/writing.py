@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from ostraka.buckets.actors import is_confirmed, when_confirmed
-from ostraka.buckets.causality import Dot, Seen
+from ostraka.buckets.causality import Dot, Seen, joined
 from ostraka.buckets.clocks import Knowledge
 from ostraka.buckets.messages import NeedRow, NewerRing, Origin, Row, Write, Written
 from ostraka.buckets.own_writes import change_own_row
 from ostraka.buckets.peers import MAX_SKEW
 from ostraka.buckets.placement import Owners, partition_of
-from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed, Session
+from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
 from ostraka.buckets.retries import place_of, when_new
 from ostraka.buckets.rights import Rights, spends
-from ostraka.buckets.sessions import join, session_of
+from ostraka.buckets.sessions import after_seeing, dependencies, join
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, applied, value
 from ostraka.buckets.values.bounded_counters import TooFewRights
@@ -76,9 +76,8 @@ def begin(
             reply(found)
         elif found is not None:
             row = replica.data.row(bucket.number, request.key)
-            seen = request.seen or Seen({})
             origin = Origin(*found, previous=found[1] - 1, request=request.request)
-            Writing(replica, bucket, request, origin, None, row or Row(Cell({})), Seen(seen.context, found), reply)
+            Writing(replica, bucket, request, origin, None, row or Row(Cell({})), reply)
         elif (refusal := _refusal(replica, bucket, request)) is not None:
             reply(refusal)
         elif has_actor or is_confirmed(replica, bucket, partition_of(request.key)):
@@ -92,7 +91,7 @@ def begin(
 def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> OstrakaError | None:
     """The reason why a change can't be executed now; None: there is none."""
     if not may_coordinate(replica, bucket, partition_of(request.key), request):
-        return TooFewReplicas("the key has moved to other members meanwhile; nothing was written; try again")
+        return TooFewReplicas("the key has moved meanwhile, or its bucket was deleted; nothing was written; try again")
     owners = replica.owners(bucket, partition_of(request.key))
     reachable = {each for each in owners.everyone if replica.is_reachable(each)}
     write, durable = quorum_sizes(bucket, request)
@@ -129,17 +128,19 @@ def _execute(
     except NotExecuted as error:
         reply(error)
         return
-    seen = request.seen
-    if seen is None or (all(seen.contains(dot) for _, dot in delta.removed) and not _concurrent(row, origin, seen)):
-        seen = Seen(row.cell.context)
-    else:
-        seen = Seen(seen.context, (origin.actor, origin.count))
-    Writing(replica, bucket, request, origin, delta, row, seen, reply)
+    Writing(replica, bucket, request, origin, delta, row, reply)
 
 
-def _concurrent(row: Row, origin: Origin, seen: Seen) -> bool:
-    """True if the row has entries that the client has not seen, except for those of its present write."""
-    return any(dot != (origin.actor, origin.count) and not seen.contains(dot) for _, dot, _ in row.cell.entries)
+def _seen_after(request: Change, origin: Origin, delta: Delta | None, row: Row) -> Seen:
+    """What the client has seen after its write. If it has sent `seen`, that contains no concurrent writes."""
+    seen, own = request.seen, (origin.actor, origin.count)
+    if seen is None:
+        observed = request.observed or Seen({})
+        return Seen(joined(row.cell.context, observed.context), observed.own)
+    dots = [dot for _, dot, _ in row.cell.entries if dot != own]
+    if delta is not None and all(map(seen.contains, [*dots, *(dot for _, dot in delta.removed)])):
+        return Seen(row.cell.context)
+    return Seen(seen.context, own)
 
 
 class Writing(Task):
@@ -153,7 +154,6 @@ class Writing(Task):
         origin: Origin,
         delta: Delta | None,
         row: Row,
-        seen: Seen,
         reply: Reply,
     ) -> None:
         """`delta`: None if an earlier attempt has made this write. `row`: the row after it."""
@@ -165,8 +165,8 @@ class Writing(Task):
         self._delta: Final = delta
         self._reply: Final = reply
         self._write, self._durable_write = quorum_sizes(bucket, request)
-        written = session_of(bucket.number, self._partition, row.cell.context)
-        self._result: Final = Changed(value(bucket.type, row.cell), seen, join(request.session, written, row.after))
+        session = after_seeing(request.session, bucket.number, self._partition, row, replica.data.deleted)
+        self._result: Final = Changed(value(bucket.type, row.cell), _seen_after(request, origin, delta, row), session)
         self._began: Final[Instant] = replica.now
         self._accepted: Final[set[NodeId]] = set()  # Owners that have the write.
         self._durable: Final[set[NodeId]] = set()  # Owners that have it on disk.
@@ -192,7 +192,7 @@ class Writing(Task):
         row = replica.data.row(self._bucket.number, request.key) if delta is None else None
         if delta is None and row is None:
             return  # All owners have confirmed that the key is deleted.
-        after = request.session or Session()
+        after = dependencies(request.session)
         early = self._write > self._durable_write
         epoch, number = replica.epoch, self._bucket.number
         replica.send(

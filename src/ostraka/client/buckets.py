@@ -96,8 +96,13 @@ class AsyncBucket:
         request = etcd.BucketGetRequest(bucket=self.name, key=key, read=self.quorums.read)
         return await self._in_session(request, lambda: self._calls.unary(GET, request, timeout, writes=False))
 
-    async def change(self, key: bytes, operation: Any, context: bytes, timeout: float | None = None) -> Any:
-        """The `BucketChangeResponse` for a change of a key. It is executed once, even if it is sent several times."""
+    async def change(
+        self, /, key: bytes, operation: Any, context: bytes, timeout: float | None = None, **fields: Any
+    ) -> Any:
+        """The `BucketChangeResponse` for a change of a key. It is executed once, even if it is sent several times.
+
+        `fields`: further fields of the `BucketChangeRequest`.
+        """
         request = etcd.BucketChangeRequest(
             bucket=self.name,
             key=key,
@@ -106,6 +111,7 @@ class AsyncBucket:
             write=self.quorums.write,
             durable_write=self.quorums.durable_write,
             request=secrets.token_bytes(16),
+            **fields,
         )
         return await self._in_session(request, lambda: self._change(request, timeout))
 
@@ -162,12 +168,12 @@ class _Row:
         """Change the value, and return the new one.
 
         `replaces`: replace only what this object has seen; an object that has seen nothing reads the value first.
-        Otherwise, the change replaces all that the coordinating member knows.
+        Otherwise, the change overrides what this object has seen, and all that the coordinating member knows.
         """
         if replaces and not self._context:
             await self.read(timeout)
-        context = self._context if replaces else b""
-        return self._seen(await self._bucket.change(self._key, operation, context, timeout))
+        context, observed = (self._context, b"") if replaces else (b"", self._context)
+        return self._seen(await self._bucket.change(self._key, operation, context, timeout, observed=observed))
 
     def _seen(self, reply: Any) -> Any:
         self._context = reply.context

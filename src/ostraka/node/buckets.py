@@ -19,7 +19,7 @@ import msgspec
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
-from ostraka.buckets.requests import Answer, Ask, BucketReply, BucketRequest, Configure, Session
+from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, Session
 from ostraka.buckets.ring_changes import completed, followed, leave
 from ostraka.database.buckets import size_error
 from ostraka.database.commands import (
@@ -103,7 +103,7 @@ class BucketDriver(Driver):
             return host.dice.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk
 
-    def ask(self, request: BucketRequest, answered: Answered) -> None:
+    def ask(self, request: BucketRequest | Announce, answered: Answered) -> None:
         """Coordinate a client's request."""
         failed = self._host.failed
         if failed is not None:
@@ -222,6 +222,15 @@ class Buckets:
         """Coordinate a client's request for an existing bucket."""
         assert self.driver is not None, "`get` returns a bucket only after the replica has been opened"
         self.driver.ask(request, answered)
+
+    def announce_deletion(self, before: Sequence[Bucket], then: Callable[[], None]) -> None:
+        """Call `then` once all members that can be reached know which of these buckets have been deleted."""
+        present = {each.number for each in self.known().buckets}
+        deleted = [each for each in before if each.number not in present]
+        if self.driver is None or not deleted:
+            then()
+        else:
+            self.driver.ask(Announce(deleted[0].number), lambda reply, error: self.announce_deletion(deleted[1:], then))
 
     def owners_of(self, bucket: Bucket) -> int:
         """The number of members that store each key: N, or all members of the ring if there are fewer."""

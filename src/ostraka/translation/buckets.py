@@ -127,7 +127,7 @@ class Tokens:
         content, signature = (token[:-_SIGNATURE_BYTES], token[-_SIGNATURE_BYTES:]) if is_signed else (token, b"")
         try:
             version, cluster, number, found = self._decode(content)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             version, cluster, number, found = 0, 0, 0, None
         if version not in (_VERSION, _SIGNED_VERSION):
             raise Refused(

@@ -55,7 +55,7 @@ def change(write: Write, place: Place, operation: Add | Transfer | TakeOver) -> 
 
 
 def _give(write: Write, place: Place, receiver: Actor, amount: int) -> None:
-    write.replace_own((*place, receiver), checked((write.own_total((*place, receiver)) or 0) + amount))
+    write.replace_own((*place, receiver), checked(write, (write.own_total((*place, receiver)) or 0) + amount))
 
 
 def remove(write: Write, place: Place) -> None:

@@ -48,6 +48,10 @@ class Delta(msgspec.Struct, frozen=True, array_like=True):
     added: tuple[tuple[Place, Content], ...] = ()
     removed: tuple[tuple[Place, Dot], ...] = ()
 
+    def only_removes(self) -> bool:
+        """True if the write removes entries, and leaves at most a mark for each one."""
+        return len(self.added) <= len(self.removed) and all(content is None for _, content in self.added)
+
 
 def applied(cell: Cell | None, delta: Delta) -> Cell | None:
     """The cell after this write. None: it lacks writes before this one, so the replica must merge a whole cell."""

@@ -26,7 +26,7 @@ def add(write: Write, place: Place, operation: Add) -> None:
     total = write.own_total(place)
     if total is None:
         total = _removed(write.cell.below(place), place).get(actor, 0)
-    write.replace_own(place, checked(total + operation.amount))
+    write.replace_own(place, checked(write, total + operation.amount))
 
 
 def grow(write: Write, place: Place, operation: Add) -> None:
@@ -58,9 +58,9 @@ def value(entries: Iterable[Entry], place: Place) -> int:
     return sum(int(total or 0) - removed.get(dot[0], 0) for where, dot, total in entries if where == place)
 
 
-def checked(total: int) -> int:
+def checked(write: Write, total: int) -> int:
     """The total, if it is within the limit."""
-    if abs(total) > MAX_TOTAL:
+    if abs(total) > write.factor * MAX_TOTAL:
         raise Refused(
             f"The counter is at its limit: one member can add at most {MAX_TOTAL} in total. Nothing was changed."
         )

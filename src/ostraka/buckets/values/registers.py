@@ -27,7 +27,7 @@ def assign(write: Write, place: Place, operation: Assign) -> None:
     else:  # The client has seen no value, so it replaces none, except an equal one.
         write.replace_equal(place, operation.value)
     siblings = sum(entry[:2] not in write.removed for entry in write.cell.below(place))
-    if siblings >= MAX_SIBLINGS:
+    if siblings >= write.factor * MAX_SIBLINGS:
         raise Refused(
             f"The register has {siblings} concurrent values. Read them, and send the context of the read together with "
             "the value that replaces them."

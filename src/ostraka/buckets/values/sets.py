@@ -39,4 +39,6 @@ def value(entries: Iterable[Entry], place: Place) -> tuple[bytes, ...]:
 
 def _check(operation: ChangeSet) -> None:
     if both := set(operation.add) & set(operation.remove):
-        raise Refused(f"The element {min(both)!r} can't be added and removed by the same request. Nothing was changed.")
+        raise Refused(
+            f"The element {min(both)[:80]!r} can't be added and removed by the same request. Nothing was changed."
+        )

@@ -39,6 +39,8 @@ MAX_ENTRIES: Final = 10_000
 MAX_DEPTH: Final = 8
 """The maximum number of maps inside each other."""
 
+_ENTRY_BYTES: Final = 24  # The size of an entry without names and content.
+
 
 @dataclass(frozen=True)
 class Behaviour:
@@ -51,20 +53,28 @@ class Behaviour:
 
 
 def change(
-    value_type: ValueType, cell: Cell | None, operation: AnyOperation, dot: Dot, seen: Seen | None, time: int
+    value_type: ValueType,
+    cell: Cell | None,
+    operation: AnyOperation,
+    dot: Dot,
+    seen: Seen | None,
+    time: int,
+    factor: int = 1,
 ) -> Delta:
     """Compute the delta of an operation on the coordinator's cell, under the new dot `dot`.
 
     `seen` is what the client has seen of the key; None: it has not read the key. The cell should include it, since a
     write removes only what the coordinator has. `time` is the coordinator's hybrid clock in nanoseconds.
+    `factor` multiplies the limits of the value.
 
     Raises a subclass of `NotExecuted` if the operation does not fit the type, its limits or the present value.
     """
     if isinstance(operation, Delete) and seen is None:
         raise Refused("A delete removes only what the client has read. Read the key, and send the context of the read.")
-    write = Write(cell or Cell({}), dot, seen, time)
+    write = Write(cell or Cell({}), dot, seen, time, factor)
     _change(write, (), value_type, operation)
-    if len(write.cell.entries) + len(write.added) - len(write.removed) > MAX_ENTRIES and write.added:
+    growth = len(write.added) - len(write.removed)
+    if growth > 0 and len(write.cell.entries) + growth > factor * MAX_ENTRIES:
         raise Refused(f"The value would have more than {MAX_ENTRIES} parts. Nothing was changed. Use several keys.")
     return write.delta()
 
@@ -74,6 +84,29 @@ def value(value_type: ValueType, cell: Cell) -> Value:
     return BEHAVIOURS[value_type].value(cell.entries, ())
 
 
+def stored_size(operation: AnyOperation, names: int = 0) -> int:
+    """The approximate size of all entries that an operation names. `names`: the size of its place in a map."""
+    if isinstance(operation, ChangeMap):
+        updated = sum(stored_size(change, names + len(name)) for name, _, change in operation.update)
+        return updated + sum(names + len(name) + _ENTRY_BYTES for name, _ in operation.remove)
+    if isinstance(operation, ChangeSet):
+        elements = (*operation.add, *operation.remove)
+        return len(elements) * (names + _ENTRY_BYTES) + sum(map(len, elements))
+    return names + _ENTRY_BYTES + (len(operation.value) if isinstance(operation, Assign) else 0)
+
+
+def loses_to_concurrent(value_type: ValueType, operation: AnyOperation) -> bool:
+    """True if an opposite change undoes this one, unless this one's coordinator has it. An example is a removal."""
+    match operation:
+        case ChangeSet():
+            return bool(operation.add if value_type is ValueType.REMOVE_WINS_SET else operation.remove)
+        case SetFlag():
+            return operation.on == (value_type is ValueType.DISABLE_WINS_FLAG)
+        case ChangeMap():
+            return bool(operation.remove) or any(loses_to_concurrent(*field[1:]) for field in operation.update)
+    return isinstance(operation, Delete)
+
+
 def _change(write: Write, place: Place, value_type: ValueType, operation: AnyOperation) -> None:
     behaviour = BEHAVIOURS[value_type]
     if isinstance(operation, Delete):
@@ -81,7 +114,7 @@ def _change(write: Write, place: Place, value_type: ValueType, operation: AnyOpe
     elif isinstance(operation, behaviour.operations):
         behaviour.change(write, place, operation)
     else:
-        what = f"The field {place[-2]!r}" if place else "The bucket"
+        what = f"The field {bytes(place[-2])[:80]!r}" if place else "The bucket"
         fitting = " or ".join(VERBS[each] for each in behaviour.operations)
         raise Refused(
             f"{what} has the type {value_type}. Its operation is to {fitting}, not to {VERBS[type(operation)]}."

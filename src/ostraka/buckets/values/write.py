@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Final
 
 from ostraka.buckets.causality import Dot, Seen
 from ostraka.buckets.values.cells import Cell, Content, Delta, Entry, Place
+
+RESTORE_FACTOR: Final = 4
+"""The factor by which a restored value may exceed the limits. Merges of concurrent changes exceed them, too."""
 
 
 @dataclass
@@ -16,6 +20,7 @@ class Write:
     dot: Dot
     seen: Seen | None  # What the client has seen; None: it has not read the key.
     time: int  # The coordinator's hybrid clock.
+    factor: int = 1  # It multiplies the limits of the value.
     added: dict[Place, Content] = field(default_factory=dict)
     removed: set[tuple[Place, Dot]] = field(default_factory=set)
 

@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.error_messages import NO_BUCKETS_WITH_PBFT, NO_BUCKETS_YET
+from ostraka.database.users import Caller
 from ostraka.errors import Conflict, NoSpace, OstrakaError, Overloaded, Refused
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
@@ -50,6 +51,8 @@ _SERVICE: Final = "/ostraka.v1.Buckets"
 BUCKETS_VERSION: Final = 4  # The first command version with `CreateBucket`.
 DEFAULT_REPLICAS: Final = 3  # Number of replicas of a new bucket, if the request has none.
 REQUEST_ID_BYTES: Final = 16
+MAX_AGE: Final[Duration] = 1 << 61  # Older retries count as this old: 73 years.
+MAX_NAME_LENGTH: Final = 255  # Maximum number of characters of a name or a failure domain in a request.
 PERMISSION_PREFIX: Final = b"/buckets/"
 MAX_SCANNED_KEYS: Final = 1000
 """Maximum number of keys that one scan looks at."""
@@ -89,7 +92,7 @@ class Buckets:
     def register(self, router: Router) -> None:
         for name, kind, propose in (
             ("Create", etcd.BucketCreateRequest, self.create),
-            ("Delete", etcd.BucketDeleteRequest, lambda ask: DeleteBucket(ask.name)),
+            ("Delete", etcd.BucketDeleteRequest, lambda ask: DeleteBucket(_short(ask.name))),
             ("ChangeRing", etcd.BucketChangeRingRequest, self.change_ring),
         ):
             handler = self._command_handler(name, kind, propose)
@@ -135,7 +138,7 @@ class Buckets:
         write = ask.write or replicas // 2 + 1
         quorums = replicas, ask.read or replicas // 2 + 1, write, ask.durable_write or write
         kind = type_named(ask.type) if ask.type else ValueType.MULTI_VALUE_REGISTER
-        return CreateBucket(ask.name, kind, *quorums, not ask.strict, voters)
+        return CreateBucket(_short(ask.name), kind, *quorums, not ask.strict, voters)
 
     def change_ring(self, ask: Any) -> Command:
         """The command that adds a member to the ring, or removes it."""
@@ -145,7 +148,7 @@ class Buckets:
         in_cluster = ask.member in self.member.group.meta.members.everyone()
         present = ask.member in [each.member for each in (*ring.members, *ring.before)]
         if ask.action == etcd.BucketChangeRingRequest.JOIN and in_cluster:
-            return ChangeRing(join(ring, RingMember(ask.member, ask.domain)))
+            return ChangeRing(join(ring, RingMember(ask.member, _short(ask.domain))))
         if ask.action == etcd.BucketChangeRingRequest.LEAVE and present:
             return ChangeRing(leave(ring, ask.member))
         if ask.action == etcd.BucketChangeRingRequest.DROP and present:
@@ -169,8 +172,9 @@ class Buckets:
     def _list(self, call: ServerCall, tally: Tally) -> None:
         member = self.member
         known = _known(member)
+        visible = [each for each in known.buckets if _is_visible(member, call, each.name)]
         response = etcd.BucketListResponse(
-            buckets=[bucket_message(each) for each in sorted(known.buckets, key=lambda each: each.name)],
+            buckets=[bucket_message(each) for each in sorted(visible, key=lambda each: each.name)],
             members=[] if known.ring is None else _members(known.ring),
             replica=self._replica(),
         )
@@ -205,7 +209,7 @@ class Buckets:
                 tally.started -= 1  # The second check counts the call.
                 again = partial(handle, call, message)
                 _PermissionCheck(member, tally, call, lambda: _permission_error(member, name, call, ask), again).begin()
-            elif len(message) > member.max_request_bytes:
+            elif len(message) > member.max_request_bytes and _content_size(name, ask) > member.max_request_bytes:
                 refuse(call, tally, TOO_LARGE)
             elif name == "Change" and _needs_space(ask.operation) and member.lacks_space(len(message)):
                 refuse(call, tally, _NO_SPACE, error=NoSpace.__name__)
@@ -237,8 +241,17 @@ class Buckets:
             durable_write,
             self._session(ask),
             ask.request,
-            ask.age_ms * MILLISECOND,
+            min(ask.age_ms * MILLISECOND, MAX_AGE),
+            self._observed(bucket, ask.observed),
+            ask.restores,
         )
+
+    def _observed(self, bucket: Bucket, token: bytes) -> Seen | None:
+        try:
+            observed: Seen | None = self._contexts.unpack(token, bucket.number)
+        except Refused:
+            return None  # It is from a deleted bucket, or another cluster. So the client has observed nothing here.
+        return observed
 
     def _scan(self, bucket: Bucket, ask: Any) -> Scan:
         _check_quorum(bucket, "read", ask.read)
@@ -258,6 +271,8 @@ class Buckets:
         session: Session | None = self._sessions.unpack(ask.session, 0, key)
         if session is None:
             return Session() if ask.begin_session else None
+        if not all(number < 1 << 32 and -PARTITIONS <= part < PARTITIONS for number, part, _ in session.seen):
+            raise Refused("this session was changed: leave it empty to begin again; nothing was done")
         # Without users, all clients have the same rights. So none of them gains anything from an invented session.
         needs_check = key and self.member.access.enabled and not self._sessions.is_signed(ask.session)
         if needs_check and buckets is not None and not buckets.has_seen(session):
@@ -334,11 +349,12 @@ class _PermissionCheck(SecondCheck):
 class _CommandCall(PendingCall):
     """A call that changes the buckets or the ring. The command is made from a state that is recent enough."""
 
-    __slots__ = ("make",)
+    __slots__ = ("before", "make")
 
     def __init__(self, member: Member, tally: Tally, call: ServerCall, make: Callable[[], Command]) -> None:
         super().__init__(member, tally, call)
         self.make = make
+        self.before: tuple[Bucket, ...] = ()  # The buckets before a deletion.
 
     def read(self) -> None:
         try:
@@ -347,6 +363,8 @@ class _CommandCall(PendingCall):
             self.refuse((Status.INVALID_ARGUMENT, f"ostraka: {error}"))
             return
         again, buckets = _CommandCall(self.member, self.tally, self.call, self.make), self.member.buckets
+        if isinstance(command, DeleteBucket):
+            again.before = _known(self.member).buckets
         propose = partial(self.member.group.propose, Request(encode(command)), again.answered)
         if isinstance(command, CreateBucket) and buckets is not None:
             buckets.with_session_key(propose)
@@ -360,7 +378,11 @@ class _CommandCall(PendingCall):
         response = b""
         if isinstance(done, BucketCreated):
             response = etcd.BucketCreateResponse(bucket=bucket_message(done.bucket)).SerializeToString()
-        finish(self.call, self.tally, self.member.packer.header(0) + response, True)
+        answer = partial(finish, self.call, self.tally, self.member.packer.header(0) + response, True)
+        if self.before and self.member.buckets is not None:
+            self.member.buckets.announce_deletion(self.before, partial(self.call.attempt, answer))
+        else:
+            answer()
 
 
 class _DataCall(PendingCall):
@@ -444,11 +466,42 @@ def _permission_error(member: Member, method: str, call: ServerCall, ask: Any) -
 
     The key `k` of the bucket `cart` has the permissions of the key `/buckets/cart/k` in the default keyspace.
     """
-    access, prefix = member.access, PERMISSION_PREFIX + ask.bucket.encode() + b"/"
+    access, (prefix, end) = member.access, _permission_range(ask.bucket)
     if method == "Scan":
-        return access.read_refusal(call, prefix, prefix[:-1] + b"0")  # "0" follows "/".
+        return access.read_refusal(call, prefix, end)
+    if method == "Change" and ask.restores:
+        return access.root_refusal(call)
     refusal = access.read_refusal(call, prefix + ask.key)  # A change returns the new value.
     return access.command_refusal(call, Put(prefix + ask.key)) if refusal is None and method == "Change" else refusal
+
+
+def _permission_range(bucket: str) -> tuple[bytes, bytes]:
+    path = PERMISSION_PREFIX + bucket.encode()
+    return path + b"/", path + b"0"  # "0" follows "/".
+
+
+def _is_visible(member: Member, call: ServerCall, bucket: str) -> bool:
+    """True if the caller may read any key of this bucket."""
+    access = member.access
+    if not access.enabled:
+        return True
+    caller = access.identify(call)
+    return isinstance(caller, Caller) and bool(access.state.readable_parts(caller, *_permission_range(bucket)))
+
+
+def _content_size(method: str, ask: Any) -> int:
+    """The size of a request without its tokens and the bucket's name. So each value can be removed, and restored."""
+    if method == "Scan":
+        return len(ask.after)
+    size: int = len(ask.key) + (ask.operation.ByteSize() if method == "Change" else 0)
+    return size
+
+
+def _short(name: str) -> str:
+    """A name for the log. Raises Refused."""
+    if len(name) > MAX_NAME_LENGTH:
+        raise Refused(f"the name {name[:80]!r} has more than {MAX_NAME_LENGTH} characters; nothing was done")
+    return name
 
 
 def _needs_space(operation: Any) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete
-from ostraka.buckets.requests import Change, Changed, Get
+from ostraka.buckets.requests import Change, Changed, DataLost, Get
 from ostraka.errors import NotExecuted, Refused, RightsElsewhere
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import SECOND
@@ -84,6 +84,20 @@ def test_an_older_disk_brings_back_no_deleted_key():
     assert cluster.ask(2, Get(1, b"key", read=3)).value is None
     cluster.run(15)
     assert not any(member.replica.data.row(1, b"key") for member in cluster.members.values())
+
+
+def test_a_member_that_is_told_of_its_loss_takes_no_part_in_reads():
+    cluster = ready(3, bucket(SET, 2, 2, 2))
+    disk = cluster.members[1].copy_disk()
+    cluster.divide([1, 2], [3])
+    change(cluster, 2, ChangeSet((b"x",)))
+    cluster.divide([1, 3], [2])
+    cluster.members[1].restart(disk)
+    cluster.members[1].step(DataLost())
+    assert isinstance(cluster.ask(3, Get(1, b"key")), NotExecuted)
+    cluster.heal()
+    cluster.run(5)
+    assert cluster.ask(1, Get(1, b"key", read=3)).value == (b"x",)
 
 
 def test_restarts_do_not_make_contexts_longer():

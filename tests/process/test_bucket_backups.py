@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.__main__ import main
 from ostraka.cli.cluster import Node
@@ -102,3 +103,36 @@ def test_backups_have_every_acknowledged_write(tmp_path: Path, capsys: pytest.Ca
         assert values_in(recovered / "hits.jsonl") == values_in(recovered / "copy.jsonl") == expected
         assert main(["recover", str(first.data), "--save-keyspaces", str(recovered / "one")]) == 0
         assert "the data of 1 members is missing" in capsys.readouterr().out
+
+
+def test_values_that_no_request_can_hold_are_restored(tmp_path: Path) -> None:
+    """The second backup has values that only merges of concurrent changes can make."""
+    with Proxied(tmp_path, 1, CONSENSUS, FAST) as cluster:
+        cluster.start()
+        endpoint = cluster.nodes[0].endpoint
+
+        def run(words: str) -> int:
+            return main(["bucket", *words.split(), "--endpoints", endpoint])
+
+        assert run("create large --type map") == 0
+        with Client([endpoint], timeout=30) as client:
+            large = client.bucket("large").map("key")
+            for number in range(5):
+                large.map("inner").set("set").insert(*(b"%d" % number + bytes([each]) * 10_000 for each in range(100)))
+            large.map("inner").set("set").discard(b"0" + bytes(10_000))
+            large.register("register").assign(bytes(1_500_000))
+            assert len(large.map("inner").set("set").value()) == 499
+        assert run(f"save large {tmp_path}/large") == 0
+
+        fields = {
+            "set": {"elements": [b"%d" % each for each in range(15_000)]},
+            "register": {"siblings": [b"%03d" % each for each in range(110)]},
+            "counter": {"counter": 3 << 53},
+        }
+        parts = [{"name": b"field", "value": {"type": kind, **value}} for kind, value in fields.items()]
+        pair = etcd.BucketPair(key=b"key", value={"type": "map", "fields": parts})
+        (tmp_path / "merged").write_bytes(b"".join(bucket_file.lines(etcd.Bucket(type="map"), [pair])))
+        for name in ("large", "merged"):
+            assert run(f"restore {name}2 {tmp_path}/{name}") == run(f"save {name}2 {tmp_path}/again") == 0
+            is_equal = values_in(tmp_path / "again") == values_in(tmp_path / name)
+            assert is_equal, f"{name} has changed"

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.survivors import Survivor
-from ostraka.buckets.data import decoded, merged
+from ostraka.buckets.data import Data, decoded, merged
 from ostraka.buckets.merkle import root_of, rows_of
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement
@@ -39,7 +39,7 @@ class SurvivingBuckets:
                 records = [decode(payload) for run in each.records for group, payload, _ in run if group == BUCKETS]
                 rows = [record for record in records if not isinstance(record, OwnActor)]
                 # The changes stay in memory, since the table is never committed.
-                self._stores[each.identity.member] = Store(each.store.table(Descriptor().prefix(BUCKETS)), rows)
+                self._stores[each.identity.member] = Data(each.store.table(Descriptor().prefix(BUCKETS)), rows).store
         members = {each.member for each in (*known.ring.members, *known.ring.before)} - {*known.ring.lost}
         undamaged = {each.identity.member for each in survivors if not each.log_damage} & self._stores.keys()
         self.missing: Final = len(members - undamaged)  # The number of members whose data is not complete.

@@ -1,8 +1,14 @@
-"""The data of a replica: rows by key, with the Merkle trees and the knowledge that must change with them."""
+"""The data of a replica: rows by key, with the Merkle trees and the knowledge that must change with them.
+
+To decode, encode, hash and save a large row for each small change would be slow. So such a row stays *open*: it is kept
+decoded, and only the deltas are stored. `Data.fold` stores the whole rows, and removes their deltas. **The store and
+the trees lack the changes of open rows until then**, so all code that reads rows from them must fold first.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -13,9 +19,10 @@ from ostraka.buckets.merkle import RecentChanges, Tree, digest, root_of, rows_of
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.records import AnyRecord
+from ostraka.buckets.requests import Session
 from ostraka.buckets.sessions import join
-from ostraka.buckets.store import DELETED, ROW, TOMBSTONE, Store, key_in, row_key, span
-from ostraka.buckets.values import Cell, is_deleted, merge
+from ostraka.buckets.store import DELETED, DELTA, ROW, TOMBSTONE, Store, key_in, row_key, span
+from ostraka.buckets.values import Cell, Delta, applied, is_deleted, merge
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count
 from ostraka.model.machine import Table
@@ -26,7 +33,31 @@ MAX_READ_BYTES: Final = 1 << 20
 MAX_ROW_BYTES = 16 << 20
 """The size above which no change lets a row grow. Members send one another whole rows, each in one frame."""
 
+MIN_OPEN_BYTES = 8 << 10
+"""The size from which a row stays open after a change."""
+MAX_OPEN_BYTES = 8 << 20
+"""The maximum encoded size of all open rows, unless there is only one."""
+_DOT_BYTES: Final = 24  # An entry is at most this much larger in a row than in a delta.
+
+
+class StoredDelta(msgspec.Struct, frozen=True, array_like=True):
+    """A change of an open row."""
+
+    bucket: Count
+    key: bytes
+    delta: Delta
+    after: Session
+
+
+@dataclass
+class _OpenRow:
+    row: Row
+    size: int  # The encoded row has at most this size.
+    deltas: list[bytes] = field(default_factory=list)  # The places of the deltas that the stored row lacks.
+
+
 _encode: Final = msgspec.msgpack.Encoder().encode
+_decode_delta: Final = msgspec.msgpack.Decoder(StoredDelta).decode
 _decode_row: Final = msgspec.msgpack.Decoder(Row).decode
 _decode_knowledge: Final = msgspec.msgpack.Decoder(Knowledge).decode
 
@@ -36,6 +67,12 @@ def merged(first: Row | None, second: Row) -> Row:
     if first is None or first == second:
         return second
     return Row(merge(first.cell, second.cell), join(first.after, second.after))
+
+
+def changed_by(row: Row | None, delta: Delta, after: Session) -> Row | None:
+    """The row after a write that depends on `after`. None: the row lacks earlier writes."""
+    cell = applied(None if row is None else row.cell, delta)
+    return None if cell is None else Row(cell, join(None if row is None else row.after, after))
 
 
 def digest_of(bucket: Count, key: bytes, row: Row | None) -> int:
@@ -57,6 +94,10 @@ class Data:
         self.tombstones = sum(1 for _ in self.store.scan(TOMBSTONE, TOMBSTONE + b"\xff"))
         # Buckets that were deleted. After a start, the default group may still have them for a while.
         self.deleted: Final = {int.from_bytes(place[1:], "big") for place, _ in self.store.scan(DELETED, b"y")}
+        self.stores_deltas = False
+        self._open: Final[dict[tuple[Count, bytes], _OpenRow]] = {}  # By bucket and key.
+        self._last_delta = 0
+        self._replay_deltas()
 
     def open(self, bucket: Count, is_new: bool) -> None:
         """Begin to maintain the trees of a bucket."""
@@ -72,29 +113,56 @@ class Data:
 
     def row(self, bucket: Count, key: bytes) -> Row | None:
         """The row of a key. Raises Corruption if it can't be read: damaged data are never reported as missing."""
+        if (opened := self._open.get((bucket, key))) is not None:
+            return opened.row
         found = self.store.get(row_key(bucket, key))
         return None if found is None else decoded(found)
 
-    def may_replace(self, bucket: Count, key: bytes, row: Row, factor: int) -> bool:
-        """False if the row of a key would grow, and have more than `factor` times `MAX_ROW_BYTES`."""
-        size = len(_encode(row))
-        return size <= factor * MAX_ROW_BYTES or size <= len(self.store.get(row_key(bucket, key)) or b"")
+    def is_saved(self, bucket: Count, key: bytes) -> bool:
+        """True if the row, as `row` returns it, is durable."""
+        opened = self._open.get((bucket, key))
+        return all(map(self.store.is_saved, [row_key(bucket, key), *(opened.deltas[-1:] if opened else ())]))
+
+    def write(self, change: StoredDelta, row: Row, factor: int | None = None) -> bool:
+        """Store a change, which results in this row.
+
+        Returns False, and stores nothing, if the row would grow to more than `factor` times `MAX_ROW_BYTES`.
+        """
+        max_size = None if factor is None else factor * MAX_ROW_BYTES
+        if self.stores_deltas and self._keep_open(change, row, max_size):
+            return True
+        new = _encode(row)
+        if max_size is not None and len(new) > max_size:
+            old = self.row(change.bucket, change.key)
+            if old is None or len(new) > len(_encode(old)):
+                return False
+        self._put(change.bucket, change.key, row, new)
+        return True
 
     def put(self, bucket: Count, key: bytes, row: Row | None) -> None:
         """Replace the row of a key. None removes it."""
+        self._put(bucket, key, row, None if row is None else _encode(row))
+
+    def _put(self, bucket: Count, key: bytes, row: Row | None, new: bytes | None) -> None:
+        if (opened := self._open.pop((bucket, key), None)) is not None:
+            for delta in opened.deltas:
+                self.store.put(delta, None)
         place = row_key(bucket, key)
-        old, new = self.store.get(place), None if row is None else _encode(row)
+        old = self.store.get(place)
         if old == new:
             return
         self.store.put(place, new)
-        if bucket not in self.deleted:
+        if bucket in self.trees:
             self.trees[bucket].update(place, old, new)
         self._digests.setdefault(bucket, [None] * PARTITIONS)[partition_of(key)] = None
-        was_deleted = old is not None and is_deleted(decoded(old).cell)
+        was_deleted = old is not None and self._is_tombstone(place)
         now_deleted = row is not None and is_deleted(row.cell)
         if was_deleted != now_deleted:
             self.store.put(TOMBSTONE + place[1:], b"" if now_deleted else None)
             self.tombstones += 1 if now_deleted else -1
+
+    def _is_tombstone(self, place: bytes) -> bool:
+        return self.store.get(TOMBSTONE + place[1:]) is not None
 
     def absorb(self, bucket: Count, key: bytes, row: Row, purges: int = -1) -> bool:
         """Merge another replica's row. Returns whether it was accepted.
@@ -123,6 +191,7 @@ class Data:
         self, bucket: Count, partition: int, after: bytes | None, limit: int
     ) -> tuple[list[tuple[bytes, Row]], bool]:
         """The next rows of a partition, and whether they are the last ones. Large rows are fewer than `limit`."""
+        self.fold()
         start, stop = rows_of(bucket, root_of(partition))
         if after is not None:
             start = row_key(bucket, after) + b"\0"
@@ -153,6 +222,51 @@ class Data:
         for key, _ in found:
             self.put(bucket, key, None)
         return ended
+
+    # ---- Open rows ---------------------------------------------------------------------------------------------------
+
+    def _keep_open(self, change: StoredDelta, row: Row, max_size: int | None) -> bool:
+        """Store only the delta if the row is large, and certainly within `max_size`. Returns whether it did."""
+        name = change.bucket, change.key
+        opened = self._open.get(name)
+        size = len(self.store.get(row_key(*name)) or b"") if opened is None else opened.size
+        if size < MIN_OPEN_BYTES or is_deleted(row.cell) or (opened is None and self._is_tombstone(row_key(*name))):
+            return False
+        encoded = _encode(change)
+        size += len(encoded) + _DOT_BYTES * len(change.delta.added)
+        if max_size is not None and size > max_size:
+            return False
+        if opened is None:
+            while self._open and size + sum(each.size for each in self._open.values()) > MAX_OPEN_BYTES:
+                oldest = next(iter(self._open))
+                self.put(*oldest, self._open[oldest].row)
+            opened = self._open[name] = _OpenRow(row, size)
+        self._last_delta += 1
+        opened.row, opened.size = row, size
+        opened.deltas.append(DELTA + self._last_delta.to_bytes(8, "big"))
+        self.store.put(opened.deltas[-1], encoded)
+        return True
+
+    def fold(self) -> None:
+        """Store the open rows that have deltas. They stay decoded."""
+        for name, opened in list(self._open.items()):
+            if opened.deltas:
+                encoded = _encode(opened.row)
+                self._put(*name, opened.row, encoded)
+                self._open[name] = _OpenRow(opened.row, len(encoded))
+
+    def _replay_deltas(self) -> None:
+        """After a start, store the rows that were open."""
+        for place, value in list(self.store.scan(DELTA, DELTA + b"\xff" * 9)):
+            change = _decode_delta(value)
+            row = changed_by(self.row(change.bucket, change.key), change.delta, change.after)
+            if row is None:  # Damage has destroyed an earlier change. The other owners repair the row.
+                self.store.put(place, None)
+            else:
+                opened = self._open.setdefault((change.bucket, change.key), _OpenRow(row, 0))
+                opened.row = row
+                opened.deltas.append(place)
+        self.fold()
 
     # ---- Knowledge ---------------------------------------------------------------------------------------------------
 

@@ -127,6 +127,7 @@ def on_configure(replica: BucketReplica, event: Configure) -> None:
     """Adopt the newest ring and buckets."""
     ring_members = {each.member for each in (*event.ring.members, *event.ring.before)}
     replica.handover.leave(ring_members - set(event.members))
+    replica.data.stores_deltas = event.stores_deltas
     adopt_buckets(replica, event.buckets)
     adopt_ring(replica, event.ring)
     replica.handover.complete_alone()
@@ -142,14 +143,26 @@ def adopt_buckets(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
         replica.buckets[bucket.number] = bucket
         data.open(bucket.number, is_new)
         if replica.has_empty_disk:  # The bucket may be older than the disk.
-            for partition in range(PARTITIONS):
-                data.knowledge(bucket.number, partition).whole = False
-                data.changed(bucket.number, partition)
+            _mark_incomplete(replica, bucket.number)
     for number in sorted(replica.buckets.keys() - {each.number for each in buckets}):
         delete_bucket(replica, number)
     replica.has_empty_disk = False
     numbers.bucket = max([numbers.bucket, *(each.number for each in buckets)])
     data.store.save_numbers()
+
+
+def on_data_lost(replica: BucketReplica) -> None:
+    """Take no part in reads until all data is compared with the other owners."""
+    for number in replica.buckets:
+        _mark_incomplete(replica, number)
+    replica.handover.begin_epoch()
+    replica.handover.complete_alone()
+
+
+def _mark_incomplete(replica: BucketReplica, bucket: Count) -> None:
+    for partition in range(PARTITIONS):
+        replica.knowledge(bucket, partition).whole = False
+        replica.data.changed(bucket, partition)
 
 
 def delete_bucket(replica: BucketReplica, number: Count) -> None:

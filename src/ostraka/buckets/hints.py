@@ -145,6 +145,7 @@ class _Delivery(Task):
     def _next_missed(self) -> list[tuple[bytes, bytes]]:
         """The next recent writes that the owner has missed, all of one bucket, in the form of hints."""
         replica, batch, size = self._replica, list[tuple[bytes, bytes]](), 0
+        replica.data.fold()
         while self._missed and len(batch) < _BATCH_ROWS and size < _BATCH_BYTES:
             row, changed = self._missed[-1]
             if batch and batch[0][0][9:13] != row[1:5]:

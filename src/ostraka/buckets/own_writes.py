@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from ostraka.buckets.data import StoredDelta, changed_by
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change
 from ostraka.buckets.retries import place_of
-from ostraka.buckets.sessions import dependencies, join
-from ostraka.buckets.values import Delta, applied, change
+from ostraka.buckets.sessions import dependencies
+from ostraka.buckets.values import Delta, change
 from ostraka.buckets.values.write import RESTORE_FACTOR
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket
@@ -33,14 +34,13 @@ def change_own_row(
     cell = None if old is None else old.cell
     time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
     delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, time, factor)
-    changed = applied(cell, delta)
-    assert changed is not None, f"write {count} of {actor} does not follow from its own state"
-    row = Row(changed, join(None if old is None else old.after, dependencies(request.session)))
+    stored = StoredDelta(bucket.number, request.key, delta, dependencies(request.session))
+    row = changed_by(old, delta, stored.after)
+    assert row is not None, f"write {count} of {actor} does not follow from its own state"
     # A removal may let the row grow a little, by its context and its session.
-    if not data.may_replace(bucket.number, request.key, row, 2 * RESTORE_FACTOR if delta.only_removes() else factor):
+    if not data.write(stored, row, 2 * RESTORE_FACTOR if delta.only_removes() else factor):
         raise Refused("the value is too large to grow further: divide it among several keys; nothing was done")
     data.store.numbers.write = count
-    data.put(bucket.number, request.key, row)
     replica.recent_writes.add(bucket.number, request.key, replica.now)
     origin = Origin(actor, count, known.seen.get(actor, 0), request.request)
     known.add(actor, count, origin.previous)

@@ -120,6 +120,7 @@ class Comparison(Task):
         if self._epoch != replica.epoch or self._attempts >= MAX_ATTEMPTS or self._bucket not in replica.buckets:
             replica.tasks.end(self)
             return
+        replica.data.fold()
         if self.is_summary:
             summary = replica.data.summary(self._bucket, self._partitions)
             self._ask(Compare(self.number, self._epoch, self._bucket, 0, (), (), summary))
@@ -240,6 +241,7 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
     tree = data.trees.get(message.bucket)
     if tree is None or not tree.is_ready:
         return
+    data.fold()
     if message.step == 0:
         if _must_wait(replica, sender):
             return  # The sender asks again.

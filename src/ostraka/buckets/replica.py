@@ -31,15 +31,14 @@ from ostraka.buckets import (
 from ostraka.buckets.causality import Actor, Context, includes
 from ostraka.buckets.clocks import Knowledge
 from ostraka.buckets.data import Data
-from ostraka.buckets.handover import Handover, adopt_ring, continue_deletions, on_configure
+from ostraka.buckets.handover import Handover, adopt_ring, continue_deletions, on_configure, on_data_lost
 from ostraka.buckets.hints import Hints
 from ostraka.buckets.peers import Peers
 from ostraka.buckets.placement import PARTITIONS, Owners, Placement
 from ostraka.buckets.recent_writes import RecentWrites
 from ostraka.buckets.records import AnyRecord
-from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, Configure, Scanned, Session
+from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, Configure, DataLost, Scanned, Session
 from ostraka.buckets.retries import RememberedRequests
-from ostraka.buckets.store import row_key
 from ostraka.buckets.tasks import Tasks
 from ostraka.buckets.upkeep import TreeBuilding, Upkeep
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
@@ -67,9 +66,9 @@ class BucketStatus(msgspec.Struct, frozen=True):
 class BucketReplica:
     """A deterministic state machine without I/O, which is driven like `ostraka.model.engine.Engine`.
 
-    Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `requests.Ask` and
-    `requests.Configure`. Effects: `Save`, `Send`, `Discarded` and `requests.Answer`. The driver commits the table after
-    each step.
+    Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `requests.Ask`,
+    `requests.Configure` and `requests.DataLost`. Effects: `Save`, `Send`, `Discarded` and `requests.Answer`. The driver
+    commits the table after each step.
     """
 
     def __init__(
@@ -196,6 +195,8 @@ class BucketReplica:
                 on_configure(self, event)
                 self.configured_at = self.now
                 self.tasks.begin(TreeBuilding(self), self.now)
+            case DataLost():
+                on_data_lost(self)
             case events.LinkUp():
                 self.peers.link_up(event.peer)
             case events.LinkDown():
@@ -331,7 +332,7 @@ class BucketReplica:
 
         Otherwise, a crash could lose a write that a client has seen, and the next write would get the same number.
         """
-        if self.data.store.is_saved(row_key(bucket, key)):
+        if self.data.is_saved(bucket, key):
             then()
         else:
             self.when_saved(then)

@@ -52,6 +52,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag=2):
     age: Duration = 0  # The time since the first attempt with this id; 0: this is the first one.
     observed: Seen | None = None  # In the place of `seen`: the change overrides these writes, and may override more.
     restores: bool = False  # The value is from a backup. It may exceed the limits by `values.write.RESTORE_FACTOR`.
+    omits_value: bool = False  # The reply has no value. So the cost does not depend on the value's size.
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -160,6 +161,11 @@ class Configure(Event, frozen=True, gc=False):
     ring: Ring
     buckets: tuple[Bucket, ...]
     members: tuple[NodeId, ...]
+    stores_deltas: bool = True  # False while this member may return to a version that does not know `store.DELTA`.
+
+
+class DataLost(Event, frozen=True, gc=False):
+    """Another member has shown that this member's disk is an older copy."""
 
 
 class Answer(Effect, frozen=True, gc=False):

@@ -10,6 +10,7 @@ the exact bytes.
 |---|---|
 | `c`, bucket, position, name | a key's `Row` |
 | `d`, bucket, position, name | empty: the key's row is a tombstone |
+| `e`, number | a change of a large row that its `c` lacks: `data.StoredDelta` |
 | `h`, member, bucket, position, name | a hint: the `Row` for another member |
 | `k`, bucket, partition | `Knowledge` |
 | `n` | `Numbers`, which each record contains |
@@ -35,6 +36,7 @@ from ostraka.model.machine import Table
 
 ROW: Final = b"c"
 TOMBSTONE: Final = b"d"
+DELTA: Final = b"e"
 HINT: Final = b"h"
 DELETED: Final = b"x"
 _NUMBERS: Final = b"n"

@@ -30,6 +30,7 @@ class Upkeep(Task):
         replica = self._replica
         replica.tasks.wake(self, replica.now + INTERVAL)
         self._turn += 1
+        replica.data.fold()
         others = replica.ring_members()
         for node in others:
             replica.send_beat(node)

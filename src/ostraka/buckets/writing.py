@@ -15,6 +15,7 @@ import msgspec
 from ostraka.buckets.actors import is_confirmed, when_confirmed
 from ostraka.buckets.causality import Dot, Seen, joined
 from ostraka.buckets.clocks import Knowledge
+from ostraka.buckets.data import StoredDelta, changed_by
 from ostraka.buckets.messages import NeedRow, NewerRing, Origin, Row, Write, Written
 from ostraka.buckets.own_writes import change_own_row
 from ostraka.buckets.peers import MAX_SKEW
@@ -22,9 +23,9 @@ from ostraka.buckets.placement import Owners, partition_of
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
 from ostraka.buckets.retries import place_of, when_new
 from ostraka.buckets.rights import Rights, spends
-from ostraka.buckets.sessions import after_seeing, dependencies, join
+from ostraka.buckets.sessions import after_seeing, dependencies
 from ostraka.buckets.tasks import Task, resend_pause
-from ostraka.buckets.values import Cell, Delta, applied, value
+from ostraka.buckets.values import Cell, Delta, value
 from ostraka.buckets.values.bounded_counters import TooFewRights
 from ostraka.errors import (
     NotExecuted,
@@ -165,8 +166,9 @@ class Writing(Task):
         self._delta: Final = delta
         self._reply: Final = reply
         self._write, self._durable_write = quorum_sizes(bucket, request)
+        found = None if request.omits_value else value(bucket.type, row.cell)
         session = after_seeing(request.session, bucket.number, self._partition, row, replica.data.deleted)
-        self._result: Final = Changed(value(bucket.type, row.cell), _seen_after(request, origin, delta, row), session)
+        self._result: Final = Changed(found, _seen_after(request, origin, delta, row), session)
         self._began: Final[Instant] = replica.now
         self._accepted: Final[set[NodeId]] = set()  # Owners that have the write.
         self._durable: Final[set[NodeId]] = set()  # Owners that have it on disk.
@@ -298,12 +300,8 @@ def _apply(replica: BucketReplica, message: Write, delta: Delta, known: Knowledg
     old = replica.data.row(message.bucket, message.key)
     if known.may_be_purged([delta.dot], {} if old is None else old.cell.context):
         return False
-    cell = applied(None if old is None else old.cell, delta)
-    if cell is None:
-        return False
-    after = join(None if old is None else old.after, message.after)
-    replica.data.put(message.bucket, message.key, Row(cell, after))
-    return True
+    row = changed_by(old, delta, message.after)
+    return row is not None and replica.data.write(StoredDelta(message.bucket, message.key, delta, message.after), row)
 
 
 def repeated(request: Change, age: Duration) -> Change:

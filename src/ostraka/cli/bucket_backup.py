@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooFewReplicas
 from ostraka.files import WholeFile
 
 LIST: Final = "/ostraka.v1.Buckets/List"
+BATCH_BYTES: Final = 512 << 10  # The size of the requests that restore a large value.
 SEARCHES: Final = 10
 UNREACHABLE_PAUSE: Final = 0.5  # Seconds between two checks for members that can't be reached.
 SEARCH_PAUSE: Final = 0.05  # Seconds between two searches for a bucket.
@@ -148,6 +149,8 @@ def _all_pairs(client: Client, bucket: Any, read: int) -> Iterator[Any]:
             f"{error}; no backup was saved, because acknowledged writes could be missing; this member "
             f"can't reach {names}: try again later, or after `ostraka bucket ring --drop ID` if its disk is lost"
         ) from None
+    if find_bucket(client, bucket.name).id != bucket.id:
+        raise Refused(f"the bucket {bucket.name} was deleted and created again meanwhile; no backup was saved")
 
 
 def _put_all(client: Client, bucket: str, pairs: Sequence[Any]) -> None:
@@ -155,29 +158,53 @@ def _put_all(client: Client, bucket: str, pairs: Sequence[Any]) -> None:
     target = client.bucket(bucket)
     for count, pair in enumerate(pairs):
         try:
-            for operation in _operations(pair.value):
-                target.change(pair.key, operation, b"")
+            for operation in _operations(pair.value, BATCH_BYTES - len(pair.key)):
+                try:
+                    target.change(pair.key, operation, b"", omit_value=True)
+                except Refused:  # Merges may have taken the value over a limit. Only root can restore it.
+                    target.change(pair.key, operation, b"", omit_value=True, restores=True)
         except OstrakaError as error:
             raise OutcomeUnknown(
                 f"{error}; {count} keys of the backup were written before, so restore it into a new bucket"
             ) from error
 
 
-def _operations(value: Any) -> Iterator[Any]:
-    """The operations that create a value."""
+def _operations(value: Any, room: int) -> Iterator[Any]:
+    """The operations that create a value. Each has at most `room` bytes, or only one element, sibling or field."""
     match value.type.rpartition("-")[2]:
         case "counter":
             yield etcd.BucketOperation(add=value.counter)
         case "flag":
             yield etcd.BucketOperation(set_flag=value.flag)
         case "set":
-            yield etcd.BucketOperation(change_set=etcd.BucketSetChange(add=value.elements))
+            for batch in _batches([(each, each, len(each)) for each in value.elements], room):
+                yield etcd.BucketOperation(change_set=etcd.BucketSetChange(add=batch))
         case "register":
             for sibling in value.siblings:  # Without a context, none replaces another one.
                 yield etcd.BucketOperation(assign=sibling)
         case _:
-            for each in value.fields:
-                field = etcd.BucketFieldName(name=each.name, type=each.value.type)
-                for operation in _operations(each.value):
-                    change = etcd.BucketFieldChange(field=field, operation=operation)
-                    yield etcd.BucketOperation(change_map=etcd.BucketMapChange(update=[change]))
+            for batch in _batches(_field_changes(value, room), room):
+                yield etcd.BucketOperation(change_map=etcd.BucketMapChange(update=batch))
+
+
+def _field_changes(value: Any, room: int) -> Iterator[tuple[Any, Any, int]]:
+    """The changes that create the fields of a map, for `_batches`."""
+    for each in value.fields:
+        field = etcd.BucketFieldName(name=each.name, type=each.value.type)
+        for operation in _operations(each.value, room - field.ByteSize()):
+            change = etcd.BucketFieldChange(field=field, operation=operation)
+            yield change, (field.name, field.type), change.ByteSize()
+
+
+def _batches(parts: Iterable[tuple[Any, Any, int]], room: int) -> Iterator[list[Any]]:
+    """Divide parts, each with its name and size, among requests. A request can have each name only once."""
+    batch: dict[Any, Any] = {}
+    used = 0
+    for part, name, size in parts:
+        if batch and (name in batch or used + size > room):
+            yield list(batch.values())
+            batch, used = {}, 0
+        batch[name] = part
+        used += size + 4  # With its tag and length.
+    if batch:
+        yield list(batch.values())

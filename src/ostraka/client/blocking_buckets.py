@@ -45,6 +45,8 @@ class Set(Value[AsyncSet]):
 
     add = blocking(AsyncSet.add)
     remove = blocking(AsyncSet.remove)
+    insert = blocking(AsyncSet.insert)
+    discard = blocking(AsyncSet.discard)
     value = blocking(AsyncSet.value)
 
 

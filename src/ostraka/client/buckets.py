@@ -164,7 +164,9 @@ class _Row:
         """The `BucketValue`; None if the key does not exist."""
         return self._seen(await self._bucket.read(self._key, timeout))
 
-    async def change(self, operation: Any, timeout: float | None, replaces: bool = False) -> Any:
+    async def change(
+        self, operation: Any, timeout: float | None, replaces: bool = False, omit_value: bool = False
+    ) -> Any:
         """Change the value, and return the new one.
 
         `replaces`: replace only what this object has seen; an object that has seen nothing reads the value first.
@@ -173,7 +175,9 @@ class _Row:
         if replaces and not self._context:
             await self.read(timeout)
         context, observed = (self._context, b"") if replaces else (b"", self._context)
-        return self._seen(await self._bucket.change(self._key, operation, context, timeout, observed=observed))
+        return self._seen(
+            await self._bucket.change(self._key, operation, context, timeout, observed=observed, omit_value=omit_value)
+        )
 
     def _seen(self, reply: Any) -> Any:
         self._context = reply.context
@@ -191,12 +195,16 @@ class _Field:
     async def read(self, timeout: float | None) -> Any:
         return self._value_in(await self._parent.read(timeout))
 
-    async def change(self, operation: Any, timeout: float | None, replaces: bool = False) -> Any:
+    async def change(
+        self, operation: Any, timeout: float | None, replaces: bool = False, omit_value: bool = False
+    ) -> Any:
         if operation.WhichOneof("operation") == "delete":
             change = etcd.BucketMapChange(remove=[self._field])
         else:
             change = etcd.BucketMapChange(update=[etcd.BucketFieldChange(field=self._field, operation=operation)])
-        return self._value_in(await self._parent.change(etcd.BucketOperation(change_map=change), timeout, replaces))
+        return self._value_in(
+            await self._parent.change(etcd.BucketOperation(change_map=change), timeout, replaces, omit_value)
+        )
 
     def _value_in(self, found: Any) -> Any:
         wanted = self._field.name, self._field.type
@@ -214,13 +222,16 @@ class AsyncValue:
 
     async def delete(self, *, timeout: float | None = None) -> None:
         """Delete the value as this object has seen it. Concurrent changes are kept."""
-        await self._place.change(etcd.BucketOperation(delete=True), timeout, replaces=True)
+        await self._place.change(etcd.BucketOperation(delete=True), timeout, replaces=True, omit_value=True)
 
     async def _read(self, timeout: float | None) -> Any:
         return self._checked(await self._place.read(timeout))
 
     async def _change(self, timeout: float | None, replaces: bool = False, **operation: Any) -> Any:
         return self._checked(await self._place.change(etcd.BucketOperation(**operation), timeout, replaces))
+
+    async def _change_only(self, timeout: float | None, **operation: Any) -> None:
+        await self._place.change(etcd.BucketOperation(**operation), timeout, omit_value=True)
 
     def _checked(self, found: Any) -> Any:
         if found is not None and found.type not in self._types:
@@ -250,10 +261,10 @@ class AsyncFlag(AsyncValue):
     _types = ("flag", "disable-wins-flag")
 
     async def enable(self, *, timeout: float | None = None) -> None:
-        await self._change(timeout, set_flag=True)
+        await self._change_only(timeout, set_flag=True)
 
     async def disable(self, *, timeout: float | None = None) -> None:
-        await self._change(timeout, set_flag=False)
+        await self._change_only(timeout, set_flag=False)
 
     async def value(self, *, timeout: float | None = None) -> bool:
         """True if the flag is enabled. A flag that does not exist is disabled."""
@@ -275,6 +286,14 @@ class AsyncSet(AsyncValue):
         """Remove elements, and return the new set. An element that another client adds meanwhile stays in the set."""
         change = etcd.BucketSetChange(remove=map(as_bytes, elements))
         return _elements(await self._change(timeout, change_set=change))
+
+    async def insert(self, *elements: ValueData, timeout: float | None = None) -> None:
+        """As `add`, but the set is not returned. So this is as fast for a large set as for a small one."""
+        await self._change_only(timeout, change_set=etcd.BucketSetChange(add=map(as_bytes, elements)))
+
+    async def discard(self, *elements: ValueData, timeout: float | None = None) -> None:
+        """As `remove`, but the set is not returned."""
+        await self._change_only(timeout, change_set=etcd.BucketSetChange(remove=map(as_bytes, elements)))
 
     async def value(self, *, timeout: float | None = None) -> frozenset[bytes]:
         """The elements."""

@@ -19,7 +19,7 @@ import msgspec
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
-from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, Session
+from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
 from ostraka.buckets.ring_changes import completed, followed, leave
 from ostraka.database.buckets import size_error
 from ostraka.database.commands import (
@@ -53,6 +53,7 @@ MAX_PENDING_REQUESTS = 10_000
 """Maximum number of clients' requests that one member coordinates at a time. More are refused as Overloaded."""
 SESSION_KEY_BYTES: Final = 32
 SESSION_KEY_VERSION: Final = 5  # The first command version with `SetSessionKey`.
+DELTAS_VERSION: Final = 12  # The first command version whose members read the stored deltas of large values.
 MAINTENANCE_INTERVAL: Final[Duration] = SECOND
 """The time between two checks of the ring."""
 TABLE_CACHE_BYTES: Final = 32 << 20  # Maximum size of the cached rows.
@@ -86,6 +87,7 @@ class BucketDriver(Driver):
         self.deadline = self.replica.deadline
         self._wall_clock: Final = wall_clock
         self._token: Token = 0
+        self._knows_loss = False  # True once the replica knows that the disk is an older copy.
         self._answers: dict[Token, Answered] = {}
         self._later_effects: list[Effect] = []  # Effects of the last turn that are still to be carried out.
 
@@ -125,6 +127,9 @@ class BucketDriver(Driver):
         self._events = []
         if self.deadline is not None and self.deadline <= now:
             arrived.append(events.Wake())
+        if self._host.own_log.was_told and not self._knows_loss:
+            self._knows_loss = True
+            arrived.insert(0 if self.replica.buckets else len(arrived), DataLost())  # After the first `Configure`.
         wanted = self.replica.step(arrived, now)
         self.deadline = self.replica.deadline
         for effect in wanted:
@@ -290,7 +295,8 @@ class Buckets:
         known = self.known()
         assert known.ring is not None, "the first bucket creates the ring, which is never deleted"
         present = [each for each in self._group.meta.members.everyone() if each not in known.ring.lost]
-        settings = Configure(known.ring, known.buckets, tuple(present))
+        version = self._group.query(ReadStatus()).cluster_version
+        settings = Configure(known.ring, known.buckets, tuple(present), version >= DELTAS_VERSION)
         if settings != self._configured:
             self._configured = settings
             self._by_name = {each.name: each for each in known.buckets}
@@ -347,6 +353,7 @@ class Buckets:
         ring, members = self.known().ring, self._group.meta.members
         if ring is None or self.driver is None or not self._group.leader:
             return
+        self._configure(self.driver)  # The cluster version may have changed.
         if self._group.role == "leader" and not self.session_key:  # The buckets are older than signed sessions.
             self.with_session_key(lambda: None)
         if ring.before:

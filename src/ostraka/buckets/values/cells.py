@@ -9,8 +9,10 @@ Each cell contains all writes that its own writes have seen, because a replica a
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
 
 import msgspec
 
@@ -60,10 +62,14 @@ def applied(cell: Cell | None, delta: Delta) -> Cell | None:
         return cell
     if not includes(cell.context, delta.before):
         return None
-    removed = set(delta.removed)
-    kept = [entry for entry in cell.entries if entry[:2] not in removed]
-    kept += [(place, delta.dot, content) for place, content in delta.added]
-    return Cell(joined(cell.context, dict([delta.dot])), tuple(sorted(kept)))
+    entries = list(cell.entries)
+    for removed in reversed(delta.removed):
+        index = bisect_left(entries, removed)
+        if index < len(entries) and entries[index][:2] == removed:
+            del entries[index]
+    for place, content in delta.added:
+        insort(entries, (place, delta.dot, content))
+    return Cell(joined(cell.context, dict([delta.dot])), tuple(entries))
 
 
 def merge(first: Cell, second: Cell) -> Cell:
@@ -76,8 +82,7 @@ def merge(first: Cell, second: Cell) -> Cell:
 
 def exists(entries: Sequence[Entry]) -> bool:
     """True if something was added, and not marked as removed."""
-    removed = {place for place, _, content in entries if content is None}
-    return any(place not in removed for place, _, _ in entries)
+    return any(all(content is not None for _, _, content in own) for _, own in groupby(entries, itemgetter(0)))
 
 
 def is_deleted(cell: Cell) -> bool:

@@ -244,6 +244,7 @@ class Buckets:
             min(ask.age_ms * MILLISECOND, MAX_AGE),
             self._observed(bucket, ask.observed),
             ask.restores,
+            ask.omit_value,
         )
 
     def _observed(self, bucket: Bucket, token: bytes) -> Seen | None:

@@ -50,6 +50,8 @@ class Client:
             if number == self.sent:
                 self.sent += 1
                 cluster.counts[f"{type(request).__name__}: {type(result).__name__}"] += 1
+                has_loss = cluster.counts["lost disk"] or cluster.counts["older disk"]
+                assert has_loss or "lost with a disk" not in describe(result), "no disk was lost"
                 then(result)
 
         cluster.at(cluster.now + CLIENT_TIMEOUT, end, None)

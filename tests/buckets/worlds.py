@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from ostraka.buckets.operations import Add
 from ostraka.buckets.placement import partition_of
-from ostraka.buckets.requests import Found, Get
+from ostraka.buckets.requests import Change, Changed, Found, Get
 from ostraka.buckets.values import value
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.ids import SECOND
@@ -154,3 +155,11 @@ class World:
                     assert total >= 0 or bucket is self.counts, f"{where}: a bounded counter is {total}"
             result = self.cluster.ask(min(self.cluster.members), Get(1, key))
             assert isinstance(result, Found), result
+            self.check_rights(key)
+
+    def check_rights(self, key: bytes) -> None:
+        """Check that the whole value of a bounded counter can be subtracted."""
+        member = self.cluster.dice.choice(sorted(self.cluster.members))
+        stock = self.cluster.ask(member, Get(self.tickets.number, key)).value or 0
+        result = self.cluster.ask(member, Change(self.tickets.number, key, Add(-stock)))
+        assert isinstance(result, Changed) and not result.value, f"the stock {stock} of {key!r} is stranded: {result}"

@@ -184,3 +184,20 @@ async def test_a_client_with_both_versions_gets_http_2_and_the_rules_for_certifi
         assert client.writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
         client.send(1, "GET", "/version")
         assert (await client.response(1)).fields[":status"] == status
+
+
+@in_loop
+async def test_an_early_error_does_not_reset_the_stream():
+    """Some versions of curl would report the reset in place of the response."""
+    async with a_port() as port:
+        client = await connect(port)
+        client.send(1, "POST", "/nowhere", ends=False)
+        client.writer.write(data(1, bytes(16_000)) * 10)
+        assert (await client.response(1)).fields[":status"] == "404"
+        client.writer.write(data(1, bytes(16_000)) * 10 + data(1, b"", ends=True))
+        client.send(3, "GET", "/version")
+        await client.response(3)
+        [protocol] = port.listener.grpc
+        connection = protocol.connection
+        assert client.responses[1].reset is None and not connection.streams
+        assert (connection.consumed, connection.incomplete_bytes) == (20 * 16_000, 0)

@@ -151,7 +151,7 @@ def test_a_certificate_that_only_go_accepts_is_named_at_the_start(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, extensions: list[Any], said: str, hint: str
 ) -> None:
     authority = Authority(tmp_path)
-    client = trusting(authority)
+    client = Tls(authority.ca_file).context()
     Credentials(server(authority.issue(name, ["localhost"]), is_peer=True))
     assert not caplog.messages
     credentials = Credentials(server(authority.issue(name, ["localhost"], extensions=extensions)))

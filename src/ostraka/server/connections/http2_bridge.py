@@ -71,7 +71,9 @@ class Http2Bridge(asyncio.Transport):
         """Close this transport. The stream is reset with this code, unless its response is complete."""
         if not self._is_closing:
             self._is_closing = True
-            if not self._call.over:
+            if self._call.over:
+                self._call.resume()  # The stream discards the rest of the request.
+            else:
                 self._call.reset(code)
             self._loop.call_soon(self._protocol.connection_lost, None)
 

@@ -408,7 +408,7 @@ class ServerCall(Stream):
             connection.emit(frames.frame(frames.DATA, END_STREAM, self.id, b""))
         if self.state & HALF_CLOSED_REMOTE:
             connection.remove_stream(self)
-        else:
+        elif not self.head.plain_fields:  # curl takes a reset for an error, so the rest of its request is discarded.
             # The response is complete, so the client can stop sending its request. (RFC 9113 §8.1)
             connection.send_reset(self, ErrorCode.NO_ERROR)
         self._release_handlers()

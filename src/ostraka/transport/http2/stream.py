@@ -203,7 +203,9 @@ class Stream:
         if self.state & CLOSED:
             return
         if self.state & HALF_CLOSED_REMOTE:
-            if not inbox.paused and not inbox.end_delivered and not self.over:
+            if inbox.is_plain and self.over and self.outbox is None:  # The response has ended before the request.
+                self.connection.remove_stream(self)
+            elif not inbox.paused and not inbox.end_delivered and not self.over:
                 if not inbox.data:
                     inbox.end_delivered = True
                     self.input_ended()

@@ -6,6 +6,7 @@ import pytest
 
 from ostraka.errors import ConfigurationError
 from ostraka.transport import keys
+from ostraka.transport import keys as keys_module
 from ostraka.transport.keys import (
     CLUSTER_KEYS_FILE,
     add_key,
@@ -131,3 +132,17 @@ def test_a_key_for_a_further_member_is_added(made):
     for name, why in (("n3", "has a key for n3 already"), ("a b", "can't be a member's name")):
         with pytest.raises(ConfigurationError, match=why):
             add_key(made, name)
+
+
+def test_of_two_keys_that_are_added_at_the_same_time_none_is_lost(tmp_path, monkeypatch):
+    def add_another(*arguments):
+        monkeypatch.undo()
+        with pytest.raises(ConfigurationError, match="another command"):
+            keys_module.add_key(tmp_path, "c")
+        keys_module._write(*arguments)
+
+    make_keys(tmp_path, ["a"])
+    monkeypatch.setattr(keys_module, "_write", add_another)
+    keys_module.add_key(tmp_path, "b")
+    keys_module.add_key(tmp_path, "c")
+    assert [*keys_module.read_cluster_keys(tmp_path / "cluster.pub")] == ["a", "b", "c"]

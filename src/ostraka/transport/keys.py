@@ -106,6 +106,19 @@ def add_key(directory: Path, name: str) -> bytes:
 
     Returns the public key. Raises ConfigurationError, OSError.
     """
+    import fcntl  # Clients import this module, also on Windows.
+
+    lock = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return _add_key(directory, name)
+    except BlockingIOError:
+        raise ConfigurationError(f"another command is adding a key to {directory}: try again after it") from None
+    finally:
+        os.close(lock)
+
+
+def _add_key(directory: Path, name: str) -> bytes:
     public = directory / CLUSTER_KEYS_FILE
     text, known = decode_text(public.read_bytes()), read_cluster_keys(public)
     if name in known:

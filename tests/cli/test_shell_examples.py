@@ -25,7 +25,7 @@ PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", 
 
 ELSEWHERE = {
     "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
-    "docs/backup.md": r"ostraka (recover|serve) ",  # tests/process/test_recover.py, tests/backup/test_etcd_directory.py
+    "docs/backup.md": r"",  # tests/backup/test_manual.py
     "docs/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/cli.md": r"",  # tests/cli/test_auth.py
     "docs/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
@@ -40,7 +40,6 @@ HISTORY = (
     '{"type": "invoke", "process": 0, "f": "write", "value": 1}\n{"type": "ok", "process": 0, "f": "write", "value": 1}'
 )
 PREPARED = {
-    "docs/backup.md": ["ostraka keyspace create orders --sharded", "ostraka bucket create cart --type set"],
     "docs/users.md": ["ostraka keyspace create orders --sharded", "ostraka role add app"],
 }
 
@@ -83,8 +82,8 @@ def test_the_commands_of_a_page_run(
     history = re.findall(r'^    (\{"type": .*\})$', page_text, re.MULTILINE) or [HISTORY]
     Path("history.jsonl").write_text("\n".join(history))
     for line in [*PREPARED.get(page, []), *lines]:
-        line = re.sub(r"--seeds \d+", "--seeds 1", re.sub(r"(127\.0\.0\.1|10\.0\.0\.1):2379", node, line))
-        words = shlex.split(line.replace("/var/lib/ostraka", str(tmp_path / "restored")), comments=True)
+        line = re.sub(r"--seeds \d+", "--seeds 1", re.sub(r"127\.0\.0\.1:2379", node, line))
+        words = shlex.split(line, comments=True)
         if words[0] != "ostraka":
             done = subprocess.run(words, capture_output=True, text=True, check=True)
             assert '"header"' in done.stdout, done.stdout

@@ -182,7 +182,7 @@ def test_a_new_member_asks_until_it_gets_an_answer(tmp_path, monkeypatch, caplog
     config = configuration(tmp_path, existing=True)
     answers: list[object] = [OSError("no leader"), OSError("no leader"), (hello_of(config, 7, 1, 1), JoinInfo(7, ()))]
 
-    async def ask(host: str, port: int, hello: object, context: object) -> object:
+    async def ask(url: str, hello: object, credentials: object) -> object:
         answer = answers.pop(0)
         if isinstance(answer, OSError):
             raise answer
@@ -245,7 +245,8 @@ def test_a_new_member_trusts_an_answer_signed_by_f_plus_1_members(tmp_path, monk
     listed = tuple(RosterMember(number, f"n{number}", (f"http://127.0.0.1:{number}",)) for number in range(2, 5))
     asked: list[str] = []
 
-    async def ask(host: str, port: int, hello: object, context: object) -> object:
+    async def ask(url: str, hello: object, credentials: object) -> object:
+        port = int(url.rpartition(":")[2])
         asked.append(f"n{port}")
         roster = Roster(listed, first if port != 2 else first[:1])
         statement = domain(7, DEFAULT_GROUP) + roster_statement(roster)

@@ -152,7 +152,7 @@ def test_a_failed_disk_stops_the_member_also_in_a_call():
     assert world.host.failed is not None
 
 
-@pytest.mark.parametrize("url", ["\u201chttp://a:1\u201d", "http://a:1/\r\n\0", "é" * 100_000], ids=range(3))
+@pytest.mark.parametrize("url", ["\u201chttp://a:1\u201d", "http://a\0\r\nb:1", "é" * 100_000], ids=range(3))
 def test_any_text_of_a_client_fits_into_a_trailer(url):
     (outcome,) = World().call("/etcdserverpb.Cluster/MemberAdd", etcd.MemberAddRequest(peerURLs=[url]))
     assert outcome.status == Status.INVALID_ARGUMENT

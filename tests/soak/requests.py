@@ -21,7 +21,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from itertools import count
+from itertools import count, takewhile
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -228,8 +228,8 @@ class Trial:
                 for reply in replies.messages[:3]:
                     self._requests.learn(method.response.FromString(reply))
         except (OSError, http.client.HTTPException, AssertionError) as error:
-            request = f"{method.path} at {node.name}, seed {seed}: {str(messages)[:1000]}"
-            raise AssertionError("\n".join([request, *(each.log_tail() for each in self.cluster.nodes)])) from error
+            error.add_note(f"{method.path} at {node.name}, seed {seed}: {str(messages)[:1000]}")
+            raise
         self.sent[method.path] += 1
         self.succeeded[method.path] += succeeded
         if succeeded and method.path.endswith(("/AuthDisable", "/AuthEnable")):
@@ -281,7 +281,6 @@ class Trial:
         self._command("keyspace", "restore", "restored", directory / "shards.db")
         assert self._contents(None, "restored") == self._contents(None, KEYSPACE)
         self._command("bucket", "save", "map", directory / "map.jsonl")
-        self.do("Buckets/Create", name="restored", type="map")
         self._command("bucket", "restore", "restored", directory / "map.jsonl")
         with Cluster(directory / "restored", 1, flags=FLAGS) as restored:
             (node,) = restored.nodes
@@ -325,15 +324,18 @@ def run(directory: Path, seed: int, go_on: Callable[[int], bool]) -> Trial:
     """Run rounds while `go_on` is true for their number, and then all checks."""
     with Cluster(directory, 3, flags=FLAGS) as cluster:
         cluster.start()
-        trial, number = Trial(cluster, seed), 0
-        trial.send_empty_requests()
-        while go_on(number):
-            trial.run_round(number)
-            number += 1
-        trial.check_hashes()
-        trial.check_restart()
-        trial.check_backups()
-        trial.check_members()
+        try:
+            trial = Trial(cluster, seed)
+            trial.send_empty_requests()
+            for number in takewhile(go_on, count()):
+                trial.run_round(number)
+            trial.check_hashes()
+            trial.check_restart()
+            trial.check_backups()
+            trial.check_members()
+        except Exception as error:
+            error.add_note("\n".join(node.log_tail() for node in cluster.nodes))
+            raise
         return trial
 
 

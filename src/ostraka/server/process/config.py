@@ -290,6 +290,8 @@ def parse_urls(flag: str, text: str) -> tuple[str, ...]:
 
 
 def _checked_url(flag: str, url: str) -> str:
+    if not url.isprintable():
+        raise ConfigurationError(f"{flag}: the URL {url!r} contains an invisible character: remove it")
     scheme, found, rest = url.partition("://")
     if scheme in ("unix", "unixs") and rest:
         return url

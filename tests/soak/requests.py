@@ -148,11 +148,11 @@ class Trial:
         keyspaces = {each.name for each in self.do("Keyspaces/List").keyspaces}
         for name in keyspaces - {KEYSPACE}:
             self.do("Keyspaces/Delete", name=name)
-        if KEYSPACE not in keyspaces:
-            self.do("Keyspaces/Create", name=KEYSPACE, sharded=True, splits=[b"m"])
         buckets = self.do("Buckets/List")
         for name in {each.name for each in buckets.buckets} - {*BUCKETS}:
             self.do("Buckets/Delete", name=name)
+        if KEYSPACE not in keyspaces:
+            self.do("Keyspaces/Create", name=KEYSPACE, sharded=True, splits=[b"m"])
         for member in self._members - {each.id for each in buckets.members}:
             self.do("Buckets/ChangeRing", member=member)
         for name in {*BUCKETS} - {each.name for each in buckets.buckets}:
@@ -281,7 +281,7 @@ class Trial:
         self._command("keyspace", "restore", "restored", directory / "shards.db")
         assert self._contents(None, "restored") == self._contents(None, KEYSPACE)
         self._command("bucket", "save", "map", directory / "map.jsonl")
-        self._command("bucket", "restore", "restored", directory / "map.jsonl")
+        self._command("bucket", "restore", "restored-map", directory / "map.jsonl")
         with Cluster(directory / "restored", 1, flags=FLAGS) as restored:
             (node,) = restored.nodes
             peers = "--initial-cluster", f"{node.name}={node.peer_url}", "--initial-advertise-peer-urls", node.peer_url

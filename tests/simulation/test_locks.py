@@ -18,7 +18,7 @@ from ostraka.database import commands, lease, machine
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.server.process.lease_expiry import LeaseExpiry
 from ostraka.server.services.lease_renewals import LeaseRenewals
-from ostraka.server.services.lock_queue import LockWaiter
+from ostraka.server.services.lock_queue import LockQueue
 from ostraka.simulation.cluster.world import WORKLOADS, SeedFailed, World
 from ostraka.simulation.faults.faults import (
     Crashes,
@@ -161,7 +161,7 @@ def keeps_keys_of_expired_leases(patch: Patch) -> None:
 
 
 def grants_a_lock_to_everyone(patch: Patch) -> None:
-    patch.setattr(LockWaiter, "_predecessor", lambda claim: commands.RangeDone(1))
+    patch.setattr(LockQueue, "predecessor", lambda queue, waiter: b"")
 
 
 def never_ends_a_lease(patch: Patch) -> None:

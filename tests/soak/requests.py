@@ -285,6 +285,7 @@ class Trial:
         with Cluster(directory / "restored", 1, flags=FLAGS) as restored:
             (node,) = restored.nodes
             peers = "--initial-cluster", f"{node.name}={node.peer_url}", "--initial-advertise-peer-urls", node.peer_url
+            peers += "--initial-cluster-token", "loopback"
             _ostraka(
                 "snapshot", "restore", directory / "default.db", "--data-dir", node.data, "--name", node.name, *peers
             )

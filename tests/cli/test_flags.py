@@ -152,7 +152,7 @@ def test_etcds_sample_configuration_is_accepted(tmp_path):
     config, warnings = configure(["--config-file", str(file)], {})
     assert config.name == "n1" and str(config.data_dir) == "/somewhere" and config.log_level == "debug"
     assert config.settings.compact_every == 10000 and config.retention.age == HOUR
-    with_warning = ["enable-pprof", "strict-reconfig-check"]
+    with_warning = ["enable-pprof"]
     assert [warning.split()[1] for warning in warnings] == with_warning
 
 

@@ -328,3 +328,14 @@ def test_idle_groups_and_single_writes_need_few_turns(cluster):
     for key in (b"a", b"b", b"c", b"d"):
         cluster.put(cluster.leader(keyspace.ledger).number, key, b"1")
     assert turns(cluster) - before < 4 * 15
+
+
+def test_removed_members_that_only_reach_each_other_end():
+    cluster = Cluster()
+    cluster.create()
+    node = cluster.nodes[1]
+    for group in node.host.groups.values():  # Like a learner, which never forgets its last leader.
+        group.role, group.leader = "follower", 9
+    node.host.expelled()
+    node.host._leave_unless_needed(was_needed=False)
+    assert "was removed" in str(node.failures[0])

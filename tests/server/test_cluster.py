@@ -94,9 +94,18 @@ def test_an_added_member_is_registered_before_it_becomes_a_learner():
     world.group.decide()  # The request reads the members again.
     world.deliver()
     reply = etcd.MemberAddResponse.FromString(outcomes[0].body)
-    assert list(reply.member.peerURLs) == ["http://127.0.0.1:9"] and reply.member.isLearner
+    assert list(reply.member.peerURLs) == ["http://127.0.0.1:9"] and not reply.member.isLearner
     assert [each.ID for each in reply.members] == sorted([ME, OTHER, reply.member.ID])
     assert listed(world)[-1][1:] == ("http://127.0.0.1:9", True)
+
+
+@pytest.mark.parametrize("ask", [NEW, LEARNER])
+def test_no_member_is_added_while_one_of_three_is_down_unless_the_check_is_off(ask):
+    world = cluster_of(ME, OTHER, THIRD)
+    world.host.links.remove(THIRD)
+    assert ends(world, ADD, ask) == (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
+    world.member.checks_additions = False
+    assert ends(world, ADD, ask).member.isLearner == ask.isLearner
 
 
 def test_member_ids_are_never_reused():

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from ostraka.errors import StorageError
+from ostraka.server.process.systemd import SystemdNotifier
 
 from .test_listener import TEST_TIMEOUT, in_loop
 from .test_server import Run, configuration
@@ -46,6 +50,18 @@ async def test_systemd_learns_when_the_server_is_ready_runs_and_stops(
             await messages_until(systemd, "WATCHDOG=1")  # systemd gets this message again and again.
     messages += await messages_until(systemd, "STOPPING=1")
     assert ("WATCHDOG=1" in messages) == (process != "1"), "the watchdog of process 1 is not for this server"
+
+
+@in_loop
+async def test_systemd_is_not_told_of_a_stop_before_the_restart_after_a_full_disk(
+    systemd: socket.socket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Run(configuration(tmp_path)) as run:
+        await messages_until(systemd, "READY=1")
+        run.server.host.fail(StorageError(os.strerror(errno.ENOSPC)))
+    monkeypatch.setenv("WATCHDOG_USEC", "2000")
+    SystemdNotifier().sleep(1)  # The process waits in this way until the disk has space.
+    assert await messages_until(systemd, "WATCHDOG=1") == ["WATCHDOG=1"]
 
 
 @in_loop

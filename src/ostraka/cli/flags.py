@@ -63,6 +63,12 @@ SUPPORTED: tuple[Flag, ...] = (
         "initial-cluster", T, "default=http://localhost:2380", "All members of the cluster: name=URL, comma-separated."
     ),
     Flag("initial-cluster-state", T, "new", "'new' for a new cluster; 'existing' to join a running one."),
+    Flag(
+        "strict-reconfig-check",
+        B,
+        "true",
+        "Add a member only if the running voters would be a majority even with it. Removals are always checked.",
+    ),
     Flag("initial-cluster-token", T, "etcd-cluster", "Distinguishes clusters that use the same URLs."),
     Flag(
         "consensus",
@@ -291,7 +297,7 @@ UNSUPPORTED_GATES: dict[str, str] = {
 IGNORED: dict[str, str] = dict(
     flag.split("=", maxsplit=1)
     for flag in _words(
-        "initial-election-tick-advance=true strict-reconfig-check=true pre-vote=true socket-reuse-address=false "
+        "initial-election-tick-advance=true pre-vote=true socket-reuse-address=false "
         "enable-pprof=false unsafe-no-fsync=false experimental-enable-lease-checkpoint=false "
         "experimental-enable-lease-checkpoint-persist=false "
         "experimental-txn-mode-write-with-shared-buffer=true "
@@ -331,7 +337,6 @@ IGNORED_NOTES: dict[str, str] = {
     "experimental-enable-lease-checkpoint-persist": "leases always keep their remaining time",
     "socket-reuse-address": "SO_REUSEADDR is always set",
     "pre-vote": "pre-vote is always on",
-    "strict-reconfig-check": "the check is always on",
 }
 
 

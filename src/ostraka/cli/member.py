@@ -28,6 +28,7 @@ from ostraka.model.requests import KEY_BYTES
 from ostraka.server.services.cluster import KEY
 from ostraka.server.services.member_changes import ASK_ANOTHER_MEMBER
 from ostraka.text import printable
+from ostraka.transport.urls import listen_url
 
 USAGE = """\
 Usage: ostraka member <command> [options]
@@ -80,10 +81,11 @@ def add(arguments: Sequence[str]) -> int:
     def lines(reply: Any) -> list[str]:
         peers = [f"{each.name or options.name}={url}" for each in reply.members for url in each.peerURLs]
         name, urls = shell_word(options.name), shell_word(",".join(options.peer_urls))
+        listened = shell_word(",".join(dict.fromkeys(map(listen_url, reply.member.peerURLs))))
         pbft_flags = f"  --consensus pbft --node-key {shell_word(options.name + '.key')} --cluster-keys cluster.pub \\"
         return [
             f"member {reply.member.ID:x} is added; start it with an empty data directory and these flags:",
-            f"  --name {name} --initial-advertise-peer-urls {urls} \\",
+            f"  --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {listened} \\",
             *([pbft_flags] if options.key else []),
             f"  --initial-cluster {shell_word(','.join(peers))} --initial-cluster-state existing",
         ]

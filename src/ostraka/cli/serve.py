@@ -32,6 +32,7 @@ from ostraka.server.process.config import (
 )
 from ostraka.server.process.version import BUILD_NAME, SERVER_VERSION
 from ostraka.transport.tls import TlsConfig, uses_tls
+from ostraka.transport.urls import reaches
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -48,7 +49,7 @@ LOG_LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "error": "err
 def run(arguments: Sequence[str]) -> int:
     """Serve until a signal stops the server.
 
-    The exit code is 0 after a signal, 1 after a failure, and 2 for wrong settings.
+    The exit code is 0 after a signal or the removal of this member, 1 after a failure, and 2 for wrong settings.
     """
     warnings: list[str] = []
     try:
@@ -109,6 +110,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         initial_advertise_peer_urls=peers,
         initial_cluster=_initial_cluster(settings, {name: peers}),
         existing=_one_of(settings, "initial-cluster-state", ("new", "existing"), "new") == "existing",
+        strict_reconfig_check=text.get("strict-reconfig-check", "true") in TRUE,
         token=text.get("initial-cluster-token", default.token),
         consensus=_one_of(settings, "consensus", tuple(ENGINES), default.consensus),
         node_key=_path(settings, "node-key"),
@@ -158,6 +160,13 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
         if any(map(uses_tls, urls)):
             open_urls = [url for url in urls if url.startswith("http://")]
             warnings += [f"{url} has no TLS, so it is open to callers without a certificate" for url in open_urls]
+    if len(config.initial_cluster) > 1:
+        warnings += [
+            f"other members call this one at {url}, but --listen-peer-urls is {','.join(config.listen_peer_urls)}: "
+            "unless a proxy forwards their connections, listen there"
+            for url in config.initial_advertise_peer_urls
+            if not any(reaches(url, each) for each in config.listen_peer_urls)
+        ]
     if config.max_request_bytes > LARGE_REQUEST_BYTES:
         warnings.append(
             f"--max-request-bytes is {config.max_request_bytes}: requests above {LARGE_REQUEST_BYTES} bytes delay "

@@ -210,6 +210,11 @@ def cluster_findings(examined: Sequence[Examined], timeout: float) -> Iterator[F
     if len(versions) > 1:
         yield Finding("cluster", f"its members run {' and '.join(versions)}", "upgrade the older members")
     members = next((each.members.members for each in examined if each.members is not None), ())
+    for each in members if len(members) > 1 else ():
+        closed = [url for url in each.peerURLs[:1] if is_closed(url, timeout)]
+        if closed and any(answers(url, timeout) for url in each.clientURLs):
+            what = f"member {each.name} ({each.ID:x}) runs, but nothing listens at its peer URL {closed[0]}"
+            yield Finding("cluster", what, "correct its --listen-peer-urls, or run `ostraka member update`")
     voters = [each for each in members if not each.isLearner]
     missing = [each for each in voters if not any(answers(url, timeout) for url in each.clientURLs)]
     if missing:
@@ -253,6 +258,15 @@ def answers(url: str, timeout: float) -> bool:
     with contextlib.suppress(OSError, ValueError):
         connect(url, timeout).close()
         return True
+    return False
+
+
+def is_closed(url: str, timeout: float) -> bool:
+    """True if the host of this URL refuses connections. Without an answer, a firewall may hide an open port."""
+    try:
+        connect(url, timeout).close()
+    except (OSError, ValueError) as error:
+        return isinstance(error, ConnectionRefusedError)
     return False
 
 

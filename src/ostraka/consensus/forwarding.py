@@ -67,7 +67,7 @@ def leader_for(replica: Replica, sender: NodeId, request: Forward | ForwardChang
     elif not seen.setdefault((sender, request.life), SeenNumbers()).first_time(request.number):
         replica.discard(sender, "forwarded twice")
     elif request.epoch != replica.forwards.present:
-        replica.answer(sender, request, Why.NO_LEADER)
+        replica.answer(sender, request, Why.NO_LEADER if replica.transfer is None else Why.TRANSFERRING)
     else:
         return replica.leading
     return None

@@ -2,8 +2,9 @@
 
 Follows:  Ongaro's thesis §3.10 (leadership transfer extension), whose steps hold for any log. Each engine defines when
           the target has caught up, and the message that tells it to campaign.
-Departs:  requests that arrive during a transfer are held for the next leader. A transfer that fails before the target
-          was told to campaign is reported as rejected. If a transfer fails later, its outcome is unknown.
+Departs:  requests that arrive during a transfer are held for the next leader. Those that the old leader has got keep
+          waiting for its refusal or their commit, so that their outcome is known. A transfer that fails before the
+          target was told to campaign is reported as rejected. If a transfer fails later, its outcome is unknown.
 Evidence: tests/consensus/test_engine_contract.py, tests/consensus/raft/test_leadership_transfer.py.
 """
 
@@ -62,7 +63,8 @@ def on_transfer(replica: Replica, event: TransferLeadership) -> None:
     elif event.to not in replica.status().members.voters:
         why = Why.NOT_A_VOTER
     else:
-        begin(replica, leader, event.to, event.token)
+        voters = [each for each in event.alternatives if each in replica.status().members.voters]
+        begin(replica, leader, max([event.to, *voters], key=lambda each: leader.progress[each].standing), event.token)
         return
     replica.effects.append(Rejected((event.token,), why, replica.leader))
 
@@ -72,7 +74,7 @@ def begin(replica: Replica, leader: Leader, target: NodeId, token: Token = 0) ->
 
     Requests that were accepted before are proposed at once.
     """
-    replica.pending.hold_until = replica.now + replica.settings.election_timeout
+    replica.pending.expect_transfer(replica.now)
     replica.transfer = Transfer(token, target, replica.pending.hold_until)
     leader.heartbeat_due = True  # The target's answer shows how much of the log it has.
 

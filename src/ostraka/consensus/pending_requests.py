@@ -47,6 +47,7 @@ class PendingBatch:
     batch: Batch
     expires: Instant
     refused: bool = False  # True if a leader has refused the batch during a leadership transfer.
+    outlived_leader: bool = False  # True if the leader that got the batch has transferred its leadership since.
 
 
 @dataclass(slots=True)
@@ -136,6 +137,10 @@ class PendingRequests:
         """Return whether a leader is known and accepts requests. During a transfer it accepts none. (Thesis §3.10)"""
         return self.leader != 0 and now >= self.hold_until
 
+    def expect_transfer(self, now: Instant) -> None:
+        """Hold new requests until the next leader is known, for at most one election timeout."""
+        self.hold_until = now + self.settings.election_timeout
+
     def submit(self, now: Instant, give: Callable[[Batch], bool]) -> None:
         """If the leader accepts requests, give it the held batches and then the new requests.
 
@@ -182,8 +187,9 @@ class PendingRequests:
         waiting = self.submitted.pop(number, None)
         if waiting is None:
             return False
-        if why is Why.TRANSFERRING and not waiting.refused:
-            self.hold_until = now + self.settings.election_timeout
+        if (why is Why.TRANSFERRING or waiting.outlived_leader) and not waiting.refused:
+            if not waiting.outlived_leader:
+                self.expect_transfer(now)
             self.last_number += 1
             batch = Batch(self.node, self.life, self.last_number, waiting.batch.requests)
             self.held[self.last_number] = PendingBatch(
@@ -216,12 +222,16 @@ class PendingRequests:
         if tokens:
             self.effects.append(Lost(tokens))
 
-    def follow(self, leader: NodeId) -> None:
+    def follow(self, leader: NodeId, now: Instant) -> None:
         """Switch to another leader, or to none (0).
 
-        The outcome of requests that were given to the previous leader is unknown. Reads are requested again.
+        The outcome of requests that were given to the previous leader is unknown, unless it has transferred its
+        leadership: then it has committed each batch, or will refuse it. Reads are requested again.
         """
-        if self.leader:
+        if self.leader and now < self.hold_until and not self.changes:
+            for waiting in self.submitted.values():
+                waiting.outlived_leader = True
+        elif self.leader:
             self.lose_submitted()
         self.leader = leader
         self.read_retry_at = None

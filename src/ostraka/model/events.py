@@ -70,6 +70,7 @@ class TransferLeadership(Event, frozen=True, gc=False):
 
     token: Token
     to: NodeId
+    alternatives: tuple[NodeId, ...] = ()  # The leader chooses one of these voters instead if it has caught up further.
 
 
 class ForgetLeader(Event, frozen=True, gc=False):

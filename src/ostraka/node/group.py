@@ -99,6 +99,7 @@ class Group(Driver):
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
+        self._has_renounced = False
         self._make_machine: Final = machine
         self._descriptor = descriptor
         self.certified: Final = consensus.signs  # True if snapshots have certified digests.
@@ -192,14 +193,19 @@ class Group(Driver):
         base = base or self.engine.status().members
         self._start_operation(lambda token: events.ChangeMembers(token, members, base), done)
 
-    def transfer_leadership(self, to: NodeId, done: OperationDone) -> None:
-        """Transfer leadership to this member. Only a leader can do that."""
-        self._start_operation(lambda token: events.TransferLeadership(token, to), done)
+    def transfer_leadership(self, to: NodeId, done: OperationDone, alternatives: tuple[NodeId, ...] = ()) -> None:
+        """Transfer leadership to this member, or to an alternative that lags less. Only a leader can do that."""
+        self._start_operation(lambda token: events.TransferLeadership(token, to, alternatives), done)
 
     def set_priority(self, priority: int) -> None:
         """Change this member's priority as leader: see `Settings.priority`."""
-        if self.engine.settings.priority != priority:
+        if self.engine.settings.priority != priority and not self._has_renounced:
             self.engine.settings = msgspec.structs.replace(self.engine.settings, priority=priority)
+
+    def renounce_priority(self) -> None:
+        """Ask for the leadership no more, since this member is about to stop."""
+        self.set_priority(0)
+        self._has_renounced = True
 
     def log_records(self, max_size: int | None) -> list[tuple[bytes, Index]] | None:
         """The encoded records of all entries in the log, with their marks. See `Driver`.

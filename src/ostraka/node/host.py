@@ -705,12 +705,12 @@ class Host:
     def _leave_unless_needed(self, was_needed: bool) -> None:
         """Stop if no group of a keyspace has needed this member since the last check; else check again later.
 
-        A group without a leader does not need it: removed members may be connected only to each other.
+        A group without a reachable leader does not need it: removed members may be connected only to each other.
         """
         if self._stopped:
             return
         groups = self._keyspace_groups()
-        is_needed = bool(self.links) and any(group.leader for group in groups)
+        is_needed = bool(self.links) and any(group.leader in self.links or group.role == "leader" for group in groups)
         if groups and (is_needed or was_needed):
             again = partial(self._leave_unless_needed, is_needed)
             self.clock.call_at(self.clock.now() + LEAVE_CHECK_INTERVAL, again)

@@ -11,6 +11,7 @@ the consensus protocols expect a network that loses messages.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 import ssl
@@ -37,6 +38,7 @@ MAX_QUEUED_BYTES = 64 << 20  # Unsent bytes of one connection. Above this limit,
 SMALL_PIECE_BYTES: Final = 4 << 10  # Smaller pieces are joined, since TLS encrypts and sends each one on its own.
 MIN_RETRY_DELAY: Final = 0.05  # Seconds before a lost connection is opened again. Doubled after each failure.
 MAX_RETRY_DELAY: Final = 1.0  # The longest delay between two attempts, in seconds.
+RESTART_RETRY_DELAY: Final = 0.2  # The same while the peer's port is closed: its process may be restarting.
 MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of peers whose problems are logged, to save memory and disk space.
 MAX_UNIDENTIFIED: Final = 256  # Maximum accepted connections without a valid hello. One more closes the oldest.
 REFUSAL_DELAY: Final = 1.0  # Seconds before a refused connection is closed, so that callers can't repeat quickly.
@@ -186,6 +188,8 @@ class TcpNetwork:
                 self.log_problem(self.members[member], f"cannot reach the member by TLS: {explain(error)}")
             except (OSError, TimeoutError, UnicodeError) as error:  # UnicodeError: an invalid host name.
                 self.log_problem(self.members[member], f"cannot reach the member: {error or 'no answer'}")
+                if getattr(error, "errno", None) == errno.ECONNREFUSED:
+                    wait = min(wait, RESTART_RETRY_DELAY)
             await asyncio.sleep(wait)
             wait = min(2 * wait, MAX_RETRY_DELAY)
 

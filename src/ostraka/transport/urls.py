@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -22,3 +23,29 @@ def server_name(url: str) -> str:
     """The host for which the certificate of the member at this URL must be valid."""
     host, _ = endpoint(url)
     return "localhost" if host.startswith(UNIX) else host
+
+
+def reaches(url: str, listening: str) -> bool:
+    """False if `url` has another port than the URL at which a server listens, or if only the latter is local."""
+    (host, port), (bound, listen_port) = endpoint(url), endpoint(listening)
+    if not port:
+        return host == bound
+    return port == listen_port and (_is_loopback(host) or not _is_loopback(bound))
+
+
+def listen_url(url: str) -> str:
+    """A URL at which a member can listen if others call it at this one. A name may not stand for its own address."""
+    host, port = endpoint(url)
+    return url if not port or _is_loopback(host) or _address(host) else f"{urlsplit(url).scheme}://0.0.0.0:{port}"
+
+
+def _is_loopback(host: str) -> bool:
+    address = _address(host)
+    return host == "localhost" if address is None else address.is_loopback
+
+
+def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None

@@ -171,6 +171,8 @@ def on_prepare(replica: Replica, sender: NodeId, message: Prepare) -> None:
         replica.send_now((sender,), Nack(replica.promised))
     else:
         if ballot != replica.promised:
+            if message.handed_over:
+                replica.pending.expect_transfer(replica.now)
             replica.promise(ballot)
             replica.become(Follower(), 0)
             replica.reset_election_timer()

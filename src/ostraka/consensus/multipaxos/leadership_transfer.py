@@ -67,4 +67,5 @@ def on_take_over(replica: Replica, sender: NodeId, message: TakeOver) -> None:
         replica.discard(sender, "a TakeOver, but this replica is no voter, or recovers its log")
     else:
         replica.leases.given_up = (message.ballot, message.chosen)
+        replica.pending.expect_transfer(replica.now)
         election.prepare(replica, handed_over=True)

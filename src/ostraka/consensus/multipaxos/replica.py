@@ -291,7 +291,7 @@ class Replica:
             self.forwards.end()
             if self.role.change is not None and self.role.change.token:
                 self.effects.append(Lost((self.role.change.token,)))
-        self.pending.follow(leader)
+        self.pending.follow(leader, self.now)
         self.role, self.leading = role, None
         if isinstance(role, Leader):
             self.leading = role

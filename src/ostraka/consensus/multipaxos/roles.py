@@ -77,6 +77,11 @@ class Progress:
     chosen_sent: Slot = 0  # The end of the leader's chosen prefix, as last sent to the member.
     resend_at: Instant = 0  # The time at which values that the member has not accepted are sent again.
 
+    @property
+    def standing(self) -> tuple[Slot, Instant]:
+        """The rank of the member as the next leader."""
+        return self.chosen, self.last_contact
+
 
 @dataclass(slots=True)
 class Leader:

@@ -67,4 +67,5 @@ def on_timeout_now(replica: Replica, sender: NodeId, message: TimeoutNow) -> Non
         replica.discard(sender, "told to campaign by one who does not lead")
         return
     replica.leases.given_up = message.last
+    replica.pending.expect_transfer(replica.now)
     election.campaign(replica, handed_over=True)

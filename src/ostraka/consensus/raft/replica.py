@@ -254,7 +254,7 @@ class Replica:
             if self.role.change is not None and self.role.change.token:
                 self.effects.append(Lost((self.role.change.token,)))
         if leader != self.leader or term is not None:
-            self.pending.follow(leader)
+            self.pending.follow(leader, self.now)
         if term is not None:
             assert term > self.term
             self.term = term
@@ -369,6 +369,10 @@ def on_higher_term(replica: Replica, sender: NodeId, message: Message, term: Ter
             # A candidate that the leader can't reach must not depose the leader. (Thesis §4.2.3)
             replica.discard(sender, "a leader lives")
             return False
+        case messages.RequestVote(handed_over=True):
+            replica.pending.expect_transfer(replica.now)
+            replica.adopt_term(term)
+            return True
         case messages.ForwardRefused():
             # Handle the refusal before the change of term, which would report the refused batch as lost.
             forwarding.on_forward_refused(replica, sender, message)

@@ -73,6 +73,11 @@ class Progress:
     in_flight: deque[tuple[Index, int]] = field(default_factory=deque)  # The last index and the bytes of each message.
     in_flight_bytes: int = 0
 
+    @property
+    def standing(self) -> tuple[Index, Instant]:
+        """The rank of the member as the next leader."""
+        return self.match, self.last_contact
+
     def may_send(self, settings: Settings) -> bool:
         """Return whether the window has room for another message."""
         if self.probing:

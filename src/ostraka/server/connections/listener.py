@@ -25,7 +25,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, cast
 
 from ostraka.errors import NotExecuted
-from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.connections.backpressure import unread_bytes
 from ostraka.server.connections.decompression import DecompressionQueue
 from ostraka.server.connections.fair_scheduler import (
@@ -177,7 +177,10 @@ class Listener:
                 self.scheduler.enqueue(waiting)
 
     async def stop(self) -> None:
-        """Accept no new connections, give open calls `SHUTDOWN_SECONDS` to finish, and close."""
+        """Accept no new connections, let open calls finish, and close.
+
+        Calls that wait for a leader's answer have their usual timeout. Then all have `SHUTDOWN_SECONDS` more.
+        """
         self.is_stopping = True
         for server in self._servers:
             # `asyncio.Server.close` would leak a connection that was accepted in this turn.
@@ -194,6 +197,10 @@ class Listener:
             protocol.connection.shutdown()
         if self.http1 is not None:
             self.http1.shutdown()
+        member = self.member
+        await self._wait_while(
+            lambda: member.pending_calls and member.group.leader and not member.failed, member.request_timeout / SECOND
+        )
         await self._wait_while(
             lambda: self._http1_connections or any(protocol.connection.streams for protocol in self.grpc)
         )
@@ -210,9 +217,9 @@ class Listener:
         for transport in self.ending:
             transport.close()
 
-    async def _wait_while(self, busy: Callable[[], object]) -> None:
-        """Wait until `busy` returns False, for at most `SHUTDOWN_SECONDS`."""
-        deadline = self.loop.time() + SHUTDOWN_SECONDS
+    async def _wait_while(self, busy: Callable[[], object], seconds: float = 0.0) -> None:
+        """Wait until `busy` returns False, for at most these seconds; 0: `SHUTDOWN_SECONDS`."""
+        deadline = self.loop.time() + (seconds or SHUTDOWN_SECONDS)
         while busy() and self.loop.time() < deadline:
             await asyncio.sleep(0.01)
 

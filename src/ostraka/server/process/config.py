@@ -81,6 +81,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     initial_cluster: Mapping[str, tuple[str, ...]] = msgspec.field(
         default_factory=lambda: {"default": ("http://localhost:2380",)}
     )
+    strict_reconfig_check: bool = True  # False: members can be added while too few others are running.
     existing: bool = False  # True for a member that joins a running cluster: it never starts a new one.
     token: str = DEFAULT_TOKEN
     consensus: str = "raft"  # One of `consensus.engines.ENGINES`.

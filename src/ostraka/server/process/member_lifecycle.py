@@ -71,8 +71,11 @@ class MembershipView(msgspec.Struct, frozen=True):
     @property
     def voters(self) -> tuple[NodeId, ...]:
         """The voters and the future voters, which are voters from the beginning in etcd."""
-        waiting = [node for node in self.configuration.learners if self.is_future_voter(node)]
-        return tuple(sorted({*self.configuration.voters, *waiting}))
+        return tuple(sorted({*self.configuration.voters, *filter(self.awaits_vote, self.configuration.learners)}))
+
+    def awaits_vote(self, node: NodeId) -> bool:
+        """True if the member is a future voter that was not promoted yet."""
+        return node in self.configuration.learners and self.is_future_voter(node)
 
     def is_future_voter(self, node: NodeId) -> bool:
         """True if the member was added to vote once it has caught up."""

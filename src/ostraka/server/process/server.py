@@ -1,9 +1,9 @@
 """The server process: it creates the real clock, disk, store and network, and runs node and services on them.
 
-A crash at any moment is as safe as an orderly stop, which only saves clients and peers some waiting. The garbage
-collector ignores all objects that exist at the start, and rarely checks the others, since the hot path makes no cycles.
-The interpreter's switch interval is shortened. Otherwise the thread that has finished an fsync could wait up to 5 ms
-before it can report that.
+A crash at any moment is as safe as an orderly stop, which only saves clients waiting and unknown outcomes. The
+garbage collector ignores all objects that exist at the start, and rarely checks the others, since the hot path makes no
+cycles. The interpreter's switch interval is shortened. Otherwise the thread that has finished an fsync could wait up to
+5 ms before it can report that.
 """
 
 from __future__ import annotations
@@ -41,11 +41,12 @@ from ostraka.errors import (
     StorageError,
     WrongIdentity,
 )
-from ostraka.model.ids import DEFAULT_GROUP, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, NodeId
 from ostraka.model.requests import Members as Configuration
 from ostraka.node.buckets import SESSION_KEY_BYTES, Buckets
 from ostraka.node.flush_policy import small_volume_policy
 from ostraka.node.group import Group
+from ostraka.node.handover import Handover
 from ostraka.node.host import Host
 from ostraka.node.keyspaces import Keyspaces
 from ostraka.node.metrics import NodeMetrics
@@ -102,6 +103,9 @@ MAX_OPEN_FILES: Final = 10_240  # The limit that macOS allows.
 RESTART_AFTER_FULL_DISK: Final = -1  # In place of an exit code: restart this process once the disk has space.
 RESTART_DELAY: Final = 1.0  # Seconds. A thin volume can be full although its file system has space.
 UNREADY_LOG_INTERVAL: Final = 5.0  # Seconds between checks that log why clients are not served yet.
+HANDOVER_TIMEOUTS: Final = 2  # Maximum time for the leadership transfers before a stop, in election timeouts.
+HANDOVER_CHECK_INTERVAL: Final = 0.005  # Seconds.
+VOTE_CHECK_INTERVAL: Final = 0.02  # Seconds.
 RESERVED_FILES: Final = 640  # Open files for the table (512 at most), the log and the peers.
 
 MakeDashboard = Callable[[Member, ServerConfig, Router], "ASGIApp"]
@@ -138,7 +142,7 @@ class Server:
         reuse_large_blocks()
         self.outcome: Final[asyncio.Future[str]] = loop.create_future()  # The reason to stop; "" for an orderly stop.
         self.serves_clients: Final = asyncio.Event()  # Set once the cluster has accepted this member.
-        self.systemd: Final = SystemdNotifier(loop, environment)
+        self.systemd: Final = SystemdNotifier(environment)
         self._make_application: Final = make_application
         self._closers: Final[list[Callable[[], object]]] = []
         self._metrics: Final = NodeMetrics()
@@ -312,7 +316,7 @@ class Server:
             state_size=lambda: directory_size(config.data_dir / TABLE_DIRECTORY),
             quota=config.quota,
         )
-        self.member.max_learners = config.max_learners
+        self.member.max_learners, self.member.checks_additions = config.max_learners, config.strict_reconfig_check
         self.member.keyspaces = self.keyspaces
         self.member.buckets = self.buckets
         self._configure_logins()
@@ -373,7 +377,8 @@ class Server:
         During log recovery the member refuses calls anyway, until it has all decided entries.
         """
         view = membership_view(self.host, self.group)
-        return self.group.log_damage != "" or (view is not None and self.host.identity.member in view.started)
+        own = self.host.identity.member
+        return self.group.log_damage != "" or (view is not None and own in view.started and not view.awaits_vote(own))
 
     def _listen(self, flag: str, urls: Sequence[str]) -> list[socket.socket]:
         """Open one socket for each address of these URLs. Raises ConfigurationError."""
@@ -461,8 +466,26 @@ class Server:
         self.systemd.start_watchdog()
         self.loop.call_later(UNREADY_LOG_INTERVAL, self._log_why_unready)
         reason = await self.outcome
-        await self.listener.stop()
+        if reason:
+            await self.listener.stop()
+        else:
+            await self._leave_in_order()
         return reason
+
+    async def _leave_in_order(self) -> None:
+        """Transfer the leadership of all groups, and then finish the open calls."""
+        handover, settings = Handover(self.host), self.config.settings
+        deadline = self.clock.now() + HANDOVER_TIMEOUTS * settings.election_timeout
+
+        async def transfer() -> None:
+            while handover.proceed() and self.clock.now() < deadline:
+                await asyncio.sleep(HANDOVER_CHECK_INTERVAL)
+
+        await transfer()
+        await self.listener.stop()
+        await transfer()  # Another member may have transferred a leadership to this one.
+        if handover.has_transferred and self.host.links:  # Requests on their way to this member need its refusal.
+            await asyncio.sleep(settings.heartbeat / SECOND)
 
     def _free_bytes(self) -> int:
         """Free bytes on the disk for data, without those that compactions need, or on the disk for the log."""
@@ -472,7 +495,8 @@ class Server:
     def stop(self, reason: str = "") -> None:
         """End `run`. `reason` is empty for an orderly end."""
         if not self.outcome.done():
-            self.systemd.send("STOPPING=1")
+            if not full_disk_advice(reason, self.config.data_dir):  # Then `serve` restarts this process.
+                self.systemd.send("STOPPING=1")
             self.outcome.set_result(reason)
 
     def close(self) -> None:
@@ -489,6 +513,16 @@ class Server:
             self.lifecycle.announce_version()  # Replicated objects need the version of all members.
         if refused is not None:
             self.stop(f"the cluster refuses this member: {refused.message}")
+        else:
+            self._await_vote()
+
+    def _await_vote(self) -> None:
+        """Serve clients once this member votes, unless it is to stay a learner. Before, it would refuse their calls."""
+        view = None if self.host.stopped else membership_view(self.host, self.group)
+        if view is None:
+            return
+        if view.awaits_vote(self.member.id):
+            self.loop.call_later(VOTE_CHECK_INTERVAL, self._await_vote)
         elif self.config.corruption_checks.at_start:
             self.corruption_check.check_first(self._serve_clients)
         else:
@@ -574,7 +608,7 @@ def tune_garbage_collector() -> None:
 
 
 def serve(config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None = None) -> int:
-    """Run a member until it stops. Returns the exit code: 0 for an orderly stop, 1 otherwise."""
+    """Run a member until it stops. Returns the exit code: 0 for an orderly stop or a removal, 1 otherwise."""
     if not __debug__:
         sys.stderr.write("ostraka serve: python -O removes checks that keep data safe: run it without -O\n")
         return 2
@@ -586,7 +620,7 @@ def serve(config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDas
     if code == RESTART_AFTER_FULL_DISK:
         time.sleep(RESTART_DELAY)
         for directory in config.directories:
-            disk_space.wait_for_space(directory)
+            disk_space.wait_for_space(directory, SystemdNotifier().sleep)
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # As a supervisor would do.
     return code
 
@@ -620,7 +654,7 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
             log.critical("%s%s", reason, full_disk_advice(reason, config.data_dir))
     finally:
         server.close()
-    if reason:
+    if reason and not isinstance(server.host.failed, Removed):
         return RESTART_AFTER_FULL_DISK if full_disk_advice(reason, config.data_dir) else 1
     log.info("stopped")
     return 0

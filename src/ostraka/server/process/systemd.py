@@ -9,6 +9,7 @@ import asyncio
 import logging
 import os
 import socket
+import time
 from collections.abc import Mapping
 from typing import Final
 
@@ -18,9 +19,8 @@ log = logging.getLogger("ostraka.server")
 class SystemdNotifier:
     """Sends messages to systemd, or none if systemd has not asked for them."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, environment: Mapping[str, str] = os.environ) -> None:
+    def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
         path = environment.get("NOTIFY_SOCKET", "")
-        self._loop: Final = loop
         self._address: Final = "\0" + path[1:] if path.startswith("@") else path  # "@": an abstract socket.
         asked_process = environment.get("WATCHDOG_PID", "")
         is_asked = self._address and asked_process in ("", str(os.getpid()))
@@ -31,7 +31,13 @@ class SystemdNotifier:
         """Report regularly that the event loop still runs. systemd restarts a process that has stopped doing so."""
         if self._watchdog_interval:
             self.send("WATCHDOG=1")
-            self._loop.call_later(self._watchdog_interval, self.start_watchdog)
+            asyncio.get_running_loop().call_later(self._watchdog_interval, self.start_watchdog)
+
+    def sleep(self, seconds: float) -> None:
+        """Sleep for a short time without an event loop, and report that this process still runs."""
+        if self._watchdog_interval:
+            self.send("WATCHDOG=1")
+        time.sleep(min(seconds, self._watchdog_interval or seconds))
 
     def send(self, message: str) -> None:
         """Send one message. Without systemd, or if it does not listen, nothing happens."""

@@ -95,7 +95,7 @@ class Cluster:
         else:
             node = identity.added_member_id(urls, host.dice.getrandbits(64))
             change = MemberAdd(host, self.member.group, node, urls, ask.isLearner, answer)
-        change.max_learners = self.member.max_learners
+        change.max_learners, change.is_strict = self.member.max_learners, self.member.checks_additions
         return change
 
     def _remove(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
@@ -152,7 +152,9 @@ class _Changing(PendingCall):
             response = self.response(members=[_message(each) for each in infos])
             if isinstance(self.change, MemberAdd):
                 [added] = [each for each in response.members if self.change.node == each.ID] or [None]
-                response.member.CopyFrom(added or etcd.Member(ID=self.change.node, peerURLs=self.change.peer_urls))
+                added = added or etcd.Member(ID=self.change.node, peerURLs=self.change.peer_urls)
+                added.isLearner = self.change.learner  # As in etcd, the reply shows the role that was requested.
+                response.member.CopyFrom(added)
             finish(self.call, self.tally, self.member.packer.header(0) + response.SerializeToString())
 
 

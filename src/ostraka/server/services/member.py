@@ -56,6 +56,7 @@ class Member:
         self.state_size: Final = state_size
         self.quota: Final = quota
         self.max_learners = 1
+        self.checks_additions = True  # True if a member is added only while enough others are connected.
         self.quota_room = quota  # Bytes that requests may still add. `DiskSpaceMonitor` sets it, and the next function.
         self.check_quota: Callable[[int], None] = lambda size: None  # Raises the alarm if these bytes don't fit.
         self.internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
@@ -98,6 +99,8 @@ class Member:
             return ""
         if not self.group.leader:
             return "this member has no state yet, and waits until it knows a leader"
+        if self.is_learner:
+            return "this member catches up with the others, and waits until the leader lets it vote"
         return "this member gets its state from the others, or compares it with theirs"
 
     @property

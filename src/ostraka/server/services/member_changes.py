@@ -216,6 +216,7 @@ class MemberAdd(MemberChange):
         self.peer_urls: Final = peer_urls
         self.learner: Final = learner
         self.max_learners = 1  # Members that will vote once they have caught up don't count.
+        self.is_strict = True  # True if the connected voters must be a majority even with the new member. (etcd)
 
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node in view.configuration.everyone():
@@ -227,10 +228,13 @@ class MemberAdd(MemberChange):
             for place in view.addresses.values()
         ):
             return PEER_URLS_EXIST
-        if self.learner:
-            learners = [node for node in view.configuration.learners if not view.is_future_voter(node)]
-            return TOO_MANY_LEARNERS if len(learners) >= self.max_learners else None
-        return None if may_add_voter(view) else NOT_ENOUGH_STARTED
+        if self.is_strict and not self._attempted:
+            if not self.learner and not may_add_voter(view.voters, view.started):
+                return NOT_ENOUGH_STARTED
+            if not may_add_voter(view.configuration.voters, self.host.links | {self.host.identity.member}):
+                return UNHEALTHY
+        learners = [node for node in view.configuration.learners if not view.is_future_voter(node)]
+        return TOO_MANY_LEARNERS if self.learner and len(learners) >= self.max_learners else None
 
     def is_done(self, view: MembershipView) -> bool:
         return self.node in view.configuration.everyone()
@@ -330,10 +334,10 @@ class MemberUpdate(MemberChange):
         return view.configuration
 
 
-def may_add_voter(view: MembershipView) -> bool:
-    """True if the started members would still be a majority. A single member may always get a second one. (etcd)"""
-    voters, started = view.voters, len(set(view.voters) & view.started)
-    return (len(voters), started) == (1, 1) or started >= (len(voters) + 1) // 2 + 1
+def may_add_voter(voters: tuple[NodeId, ...], running: AbstractSet[NodeId]) -> bool:
+    """True if the running voters would still be a majority. A single member may always get a second one. (etcd)"""
+    count = len(set(voters) & running)
+    return (len(voters), count) == (1, 1) or count >= (len(voters) + 1) // 2 + 1
 
 
 def may_remove_voter(view: MembershipView, node: NodeId) -> bool:

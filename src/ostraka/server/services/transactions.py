@@ -95,7 +95,7 @@ class Transactions:
 
     def _stop(self) -> None:
         for run in list(self.open_runs):
-            run.end(SERVER_STOPPED)
+            run.end_if_idle()
 
     def refuse_default(self, tally: Tally, call: ServerCall, message: bytes) -> None:
         """Refuse a call that names no sharded keyspace."""
@@ -270,7 +270,15 @@ class _Run:
         """Send the response to the present request, and allow the next one."""
         self._request = None
         self.call.send(response)
-        self.on_drained()
+        if self._service.member.is_stopping:
+            self.end_if_idle()
+        else:
+            self.on_drained()
+
+    def end_if_idle(self) -> None:
+        """End the stream, since this member is about to stop. A request under way first gets its response."""
+        if self._request is None:
+            self.end(SERVER_STOPPED)
 
     def on_drained(self) -> None:
         """Receive the next request, if the earlier responses are sent."""

@@ -8,8 +8,9 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.database import commands as c
-from ostraka.errors import OstrakaError
+from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.server.services.member import Member
 from ostraka.server.services.router import router_of
@@ -146,3 +147,12 @@ def test_a_running_work_does_not_read_the_emptied_tables(cluster):
     keyspace.run(slow_read(), lambda found, error: results.append(error))
     replace_keyspace(Served(cluster, 1))
     assert isinstance(cluster.until(lambda: results)[0], OstrakaError)
+
+
+def test_no_empty_backup_is_made_of_a_keyspace_that_was_deleted_meanwhile(cluster):
+    keyspace = cluster.nodes[1].keyspaces.get("orders")
+    timestamp = cluster.run(1, keyspace.gateway.complete_snapshot()).timestamp
+    replace_keyspace(Served(cluster, 1))
+    cluster.wait(1)
+    with pytest.raises(StorageError, match="was deleted"):
+        KeyspaceState(lambda group: keyspace.groups[group].table, keyspace.keyspace.ledger, timestamp)

@@ -43,6 +43,8 @@ class KeyspaceState:
         self._timestamp: Final = timestamp
         rows = self._table(ledger).scan
         ranges = [*rows(b"lo", b"lp")] or [*rows(b"o", b"p")]  # The rows of a `LedgerShard`, or of a `Ledger`.
+        if not ranges and timestamp > 1:
+            raise StorageError("the keyspace was deleted while the backup began")
         self._ranges: Final = [msgspec.msgpack.decode(row, type=OwnedRange) for _, row in ranges]
         self._starts: Final = [owned.start for owned in self._ranges]
         self._owners: Final = [owner_at(owned, timestamp) for owned in self._ranges]

@@ -129,7 +129,9 @@ class Keyspaces:
         if self.member.group.certified:
             refuse(call, self._delete, refusal_of(NO_KEYSPACES_WITH_PBFT))
         elif self.member.access.state.covers_keyspaces:
-            self.member.group.read_index(partial(_Delete(self.member, self._delete, call).begin, ask.name))
+            self.member.group.read_index(
+                partial(call.attempt, _Delete(self.member, self._delete, call).begin, ask.name)
+            )
         else:
             refuse(call, self._delete, refusal_of(NO_KEYSPACE_CHANGES_YET))
 
@@ -193,7 +195,7 @@ class _Delete(PendingCall):
             self.answered(encode(CORRUPT), None)  # It could be closed, but not deleted.
         elif keyspace == OPENING and error is None:
             clock = member.host.clock
-            clock.call_at(clock.now() + OPENING_CHECK_INTERVAL, partial(self.begin, name, None))
+            clock.call_at(clock.now() + OPENING_CHECK_INTERVAL, self.call.guarded(partial(self.begin, name, None)))
         elif isinstance(keyspace, tuple):
             self.ended()
             self.refuse(keyspace)

@@ -235,7 +235,7 @@ def test_short_writes_are_finished(disk: ThreadDisk, monkeypatch: pytest.MonkeyP
     file.close()
 
 
-@pytest.mark.parametrize("call", ["pwrite", "fdatasync", "pwritev"])
+@pytest.mark.parametrize("call", ["pwrite", "fdatasync", *["pwritev"] * hasattr(os, "RWF_DSYNC")])
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EIO])
 def test_a_file_refuses_writes_after_an_error(
     disk: ThreadDisk, loop: Loop, monkeypatch: pytest.MonkeyPatch, call: str, number: int

@@ -213,9 +213,10 @@ class DiskSpaceMonitor:
         used = self._measure_quota() if quota else 0
         wanted = self._refused[0]
         if used + wanted > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
+            request = f", a request needs {wanted} more" if wanted else ""
             return (
-                f"the data takes {used} bytes, a request needs {wanted} more, and --quota-backend-bytes is {quota}: "
-                "puts are refused until keys are deleted, the history is compacted, and members are defragmented"
+                f"the data takes {used} bytes{request}, and --quota-backend-bytes is {quota}: puts are refused until "
+                "keys are deleted, the history is compacted, and members are defragmented"
             )
         return ""
 

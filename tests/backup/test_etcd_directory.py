@@ -39,7 +39,7 @@ def test_members_start_with_the_directories_of_etcdutl(members, backup_file, tmp
     """As in Kubernetes' manual, a single member is restored without its name and URLs. Three get another token."""
     with cluster(tmp_path / "ours", members) as ours:
         for node in ours.nodes:
-            flags = [*restore_flags(ours, node), "--initial-cluster-token", "other"]
+            flags = [*restore_flags(ours, node)[:8], "--initial-cluster-token", "other"]  # Name, directory and URLs.
             flags = flags if members > 1 else ["--data-dir", str(node.data)]
             tool("etcdutl", "snapshot", "restore", str(backup_file), *flags)
         for revision in (3, 4):  # The second start finds a directory of Ostraka.

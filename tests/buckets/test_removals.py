@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.buckets import data, sessions
 from ostraka.buckets.messages import AskDeleted, RowsRead, Store
-from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete, SetFlag
+from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Found, Get, Scan, Session
 from ostraka.buckets.values import types
@@ -66,6 +66,17 @@ def test_an_addition_needs_no_other_owner_and_keeps_what_the_client_has_observed
     observed = change(cluster, 1, ADD).seen
     observed = change(cluster, 2, ChangeSet((b"y",)), observed=observed).seen
     assert isinstance(cluster.ask(2, Change(1, b"key", REMOVE, observed=observed)), TooFewReplicas)
+
+
+def test_a_client_removes_its_own_earlier_writes_beside_concurrent_ones():
+    def assign(name, seen):
+        return change(cluster, 1, ChangeMap(((name, T.MULTI_VALUE_REGISTER, Assign(b"x")),)), seen=seen).seen
+
+    cluster = ready(1, bucket(T.MAP, 1, 1, 1, replicas=1))
+    seen = assign(b"first", None)
+    assign(b"concurrent", None)
+    seen = assign(b"third", assign(b"second", seen))
+    assert [name for name, _ in change(cluster, 1, Delete(), seen=seen).value] == [b"concurrent"]
 
 
 def test_the_reply_to_a_retry_has_the_context_of_its_value():

@@ -11,6 +11,7 @@ the member has forgotten, and other replicas would delete the forgotten writes.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Annotated, Final
 
 import msgspec
 
@@ -25,6 +26,9 @@ Dot = tuple[Actor, Count]
 Context = dict[Actor, Count]
 """For each actor, its last write that was seen."""
 
+MAX_EARLIER_WRITES: Final = 100
+"""The maximum length of `Seen.earlier`. A client must read the key again to replace still earlier writes."""
+
 
 class Seen(msgspec.Struct, frozen=True, array_like=True):
     """What a client has seen of one key: a dotted version vector.
@@ -35,9 +39,11 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
 
     context: Context  # The context of the client's last read.
     own: Dot | None = None  # The client's last write after this read.
+    # Its other writes after this read, such as those of other fields of a map.
+    earlier: Annotated[tuple[Dot, ...], msgspec.Meta(max_length=MAX_EARLIER_WRITES)] = ()
 
     def contains(self, dot: Dot) -> bool:
-        return dot == self.own or seen(self.context, dot)
+        return dot == self.own or seen(self.context, dot) or dot in self.earlier
 
 
 def seen(context: Mapping[Actor, Count], dot: Dot) -> bool:

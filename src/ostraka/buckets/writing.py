@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from ostraka.buckets.actors import is_confirmed, when_confirmed
-from ostraka.buckets.causality import Dot, Seen, joined
+from ostraka.buckets.causality import MAX_EARLIER_WRITES, Dot, Seen, joined
 from ostraka.buckets.clocks import Knowledge
 from ostraka.buckets.data import StoredDelta, changed_by
 from ostraka.buckets.messages import NeedRow, NewerRing, Origin, Row, Write, Written
@@ -137,11 +137,12 @@ def _seen_after(request: Change, origin: Origin, delta: Delta | None, row: Row) 
     seen, own = request.seen, (origin.actor, origin.count)
     if seen is None:
         observed = request.observed or Seen({})
-        return Seen(joined(row.cell.context, observed.context), observed.own)
-    dots = [dot for _, dot, _ in row.cell.entries if dot != own]
+        return msgspec.structs.replace(observed, context=joined(row.cell.context, observed.context))
+    dots = {dot for _, dot, _ in row.cell.entries} - {own}
     if delta is not None and all(map(seen.contains, [*dots, *(dot for _, dot in delta.removed)])):
         return Seen(row.cell.context)
-    return Seen(seen.context, own)
+    earlier = [dot for dot in (*seen.earlier, seen.own) if dot is not None and dot in dots]
+    return Seen(seen.context, own, tuple(earlier[-MAX_EARLIER_WRITES:]))
 
 
 class Writing(Task):

@@ -8,7 +8,7 @@ from ostraka.client import calls
 from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.world import SeedFailed, World
-from ostraka.simulation.faults.delayed_requests import DelayedRequests
+from ostraka.simulation.faults.link_faults import DelayedRequests
 from ostraka.simulation.judges.effects import Effects
 
 

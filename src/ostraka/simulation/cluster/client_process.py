@@ -42,6 +42,7 @@ class ClientProcess:
         """`service_of`: the port for clients of a member; None: the member is down."""
         self.queue: Final = queue
         self.clock_drift = 0  # In parts per million.
+        self.request_delay: Callable[[], Duration] = lambda: 0  # See `NetworkFaults`.
         self.alive = True
         self.loop: Final = VirtualLoop(self)
         self.connections: Final[dict[Connection, None]] = {}  # In the order in which they were opened.
@@ -85,12 +86,12 @@ class ClientProcess:
     def abandon(self) -> None:
         """End the process at once, since the simulation has ended. Otherwise Python would warn of its tasks."""
         self._ended = lambda error: None
-        if not self.loop.is_closed():
-            self.kill()
         for _ in range(MAX_LAST_TURNS):
+            if self.loop.is_closed():
+                return
+            self.kill()
             for task in asyncio.all_tasks(self.loop):
                 task.cancel()
-            self._busy_until = 0
             self._turn()
 
     def pause(self, lasting: Duration) -> None:
@@ -114,6 +115,13 @@ class ClientProcess:
             self._held.append((node, deliver))
         else:
             self.queue.at(self.queue.now + DELAY, deliver)
+
+    def send_request(self, node: NodeId, deliver: Callable[[], None]) -> None:
+        """As `send`, for data to a member. The link may stall first."""
+        if node not in self._cut and (delay := self.request_delay()):
+            self.cut_off({node})
+            self.queue.at(self.queue.now + delay, partial(self.heal, {node}))
+        self.send(node, deliver)
 
     async def connect(self, create: Callable[[], asyncio.Protocol], node: NodeId) -> Connection:
         """Connect to a member. Raises ConnectionRefusedError if it is down."""
@@ -190,9 +198,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return super().call_soon(*args, **options)
 
     def call_at(self, when: float, *args: Any, **options: Any) -> asyncio.TimerHandle:  # type: ignore[override]
-        queue = self._process.queue
-        queue.at(max(queue.now, int(when * SECOND) + MICROSECOND), self._process.wake)
-        return super().call_at(when, *args, **options)
+        queue, timer = self._process.queue, super().call_at(when, *args, **options)
+        queue.at(max(queue.now, int(when * SECOND) + MICROSECOND), partial(self._expire, timer))
+        return timer
+
+    def _expire(self, timer: asyncio.TimerHandle) -> None:
+        if not timer.cancelled():
+            self._process.wake()
 
     async def create_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int, **options: Any
@@ -218,7 +230,7 @@ class Connection(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if data and not self._closing:
-            self._process.send(self.node, partial(self._service.received, self, bytes(data)))
+            self._process.send_request(self.node, partial(self._service.received, self, bytes(data)))
 
     def is_closing(self) -> bool:
         return self._closing
@@ -255,7 +267,11 @@ class Connection(asyncio.Transport):
             return
         self._closing = True
         self._process.connections.pop(self, None)
-        self._process.queue.at(self._process.queue.now + DELAY, partial(self._service.lost, self))
+        lost = partial(self._service.lost, self)
+        if error is None:
+            self._process.send(self.node, lost)  # After the data that are on their way.
+        else:
+            self._process.queue.at(self._process.queue.now + DELAY, lost)
         self._process.loop.call_soon(self.protocol.connection_lost, error)
 
 

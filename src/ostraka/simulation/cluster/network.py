@@ -51,6 +51,9 @@ class NetworkFaults:
         self.replay_permille = 0  # Share of frames that arrive again, up to `MAX_REPLAY_DELAY` later.
         self.link_capacity = 0  # Maximum frames in flight on one link. Further frames are lost. 0: no limit.
         self.link_delays: dict[Link, Duration] = {}  # Extra delay of all frames on a link.
+        self.lags: dict[Link, Duration] = {}  # A further delay, which comes and goes.
+        # Called for each write of a Python client. Returns the time for which its link to this member stalls.
+        self.request_delay: Callable[[], Duration] = lambda: 0
         self.unnoticed_breaks = False  # True: nodes are not always notified when a link breaks or recovers.
 
 
@@ -208,8 +211,8 @@ class SimulatedNetwork:
             delay = faults.delay + roll(dice, faults.delay) + (len(frame) if channel is Channel.BULK else 0)
             if faults.overtaking_delay and roll(dice, 8) == 0:
                 delay += roll(dice, faults.overtaking_delay) * faults.may_delay()
-            if faults.link_delays:
-                delay += faults.link_delays.get(link, 0)
+            if faults.link_delays or faults.lags:
+                delay += faults.link_delays.get(link, 0) + faults.lags.get(link, 0)
             if not chosen:
                 self._in_flight[link] += 1
                 self._world.at(self._world.now + delay, partial(self._arrive, link, frame, broken, disk, traced))

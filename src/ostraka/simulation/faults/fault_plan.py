@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.faults import data_loss, faults, link_faults
-from ostraka.simulation.faults.delayed_requests import DelayedRequests
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.signed_lies import SignedLies
@@ -82,7 +81,7 @@ STANDARD_FAULTS: Final = {name_of(kind): kind for kind in (*COMMON_FAULTS, *STOR
 BYZANTINE_FAULTS: Final[tuple[type[Fault], ...]] = (*TRAITOR_FAULTS, SignedLies, FaultyClients)
 """Byzantine faults. They require an engine like PBFT, and a cluster of four members or more."""
 
-MIX_FAULTS: Final[tuple[type[Fault], ...]] = (DelayedRequests, data_loss.OlderDisks)
+MIX_FAULTS: Final[tuple[type[Fault], ...]] = (link_faults.DelayedRequests, link_faults.Lags, data_loss.OlderDisks)
 """Faults that only the workload `mix` draws."""
 
 FAULTS_BY_NAME: Final = STANDARD_FAULTS | {name_of(kind): kind for kind in (*BYZANTINE_FAULTS, *MIX_FAULTS)}

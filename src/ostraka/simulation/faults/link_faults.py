@@ -1,11 +1,11 @@
-"""Faults of single network links: flapping, delays, low capacity and replays."""
+"""Faults of single network links: flapping, delays, lags, low capacity and replays."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ostraka.model.ids import MILLISECOND, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, roll
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 
 if TYPE_CHECKING:
@@ -34,6 +34,33 @@ class SlowLinks(Fault):
 
     def end(self, world: World) -> None:
         world.network.faults.link_delays = {}
+
+
+class Lags(RecurringFault):
+    name = "a member lags behind"
+    mean_interval = 1500 * MILLISECOND
+
+    def inject(self, world: World) -> None:
+        """Delay all frames to a follower, or those from one member, until the next occurrence."""
+        node = self._pick([each for each in world.nodes if not world.leads(each)] or world.nodes)
+        senders = world.nodes if roll(self._dice, 3) else [self._pick(world.nodes)]
+        lag = self._between(20 * MILLISECOND, 300 * MILLISECOND)
+        world.network.faults.lags = {(sender, node): lag for sender in senders}
+
+    def end(self, world: World) -> None:
+        super().end(world)
+        world.network.faults.lags = {}
+
+
+class DelayedRequests(Fault):
+    name = "requests of Python clients are delayed, and may arrive after their retries"
+
+    def begin(self, world: World) -> None:
+        world.network.faults.request_delay = self._delay
+
+    def _delay(self) -> Duration:
+        is_delayed = not self.ended and roll(self._dice, 100) < (2, 6, 15)[self.strength - 1] and self.occurs()
+        return self._between(0, 2 * SECOND) if is_delayed else 0
 
 
 class NarrowPaths(Fault):

@@ -167,9 +167,13 @@ class KeyspaceJudge:
         # The revisions of the compactions that were not refused, by the name of the keyspace. The revisions before the
         # first one of a keyspace count as compacted, too.
         self.compactions: Final[dict[str, list[int]]] = {}
+        # The names of transactions without reads. They have no revision that binds them to one keyspace, so a retry is
+        # executed again in a new keyspace of the same name. Only one effect in each keyspace is allowed.
+        self.unbound: Final[set[str]] = set()
         self._world: Final = world
         self._histories: Final = {0: KeyspaceHistory(DEFAULT, 0, 0)}  # By the number of the keyspace.
         self._open: Final[dict[NodeId, list[OpenKeyspace]]] = {}  # The keyspaces of each node after its last turn.
+        self._repeatable: set[str] = set()  # Those of `unbound` that an earlier keyspace has executed.
         self._executed: Final[dict[GroupId, list[Sequence[Change]]]] = {}  # The changes of each entry.
 
     def applied(self, outcome: Outcome) -> None:
@@ -235,9 +239,13 @@ class KeyspaceJudge:
                 self._histories[right[0]].has_answered(call)
 
     def _report_effects(self, history: KeyspaceHistory) -> None:
+        effects, seen = self._world.judge.effects, set[str]()
         for revision, values in sorted(history.changes.items()):
             names = {value.decode() for value in values.values() if value is not None}
             if not names and revision <= min(history.locked_since.values(), default=NEVER):
                 names = {deletion_name(history.name, key) for key in values}
             for name in sorted(names):
-                self._world.judge.effects.took_effect(name, f"in revision {revision} of keyspace {history.number}")
+                if name not in self._repeatable or name in seen:
+                    effects.took_effect(name, f"in revision {revision} of keyspace {history.number}")
+            seen |= names
+        self._repeatable |= seen & self.unbound

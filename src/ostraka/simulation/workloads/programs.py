@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from ostraka.client import AsyncClient
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -187,10 +187,6 @@ class Programs:
 
     # Processes.
 
-    def running(self) -> list[ClientProcess]:
-        """The processes of all programs."""
-        return [process for number, process in self._running.items() if number]
-
     def abandon(self) -> None:
         """End the processes that a failed run has left."""
         for process in list(self._running.values()):
@@ -202,6 +198,7 @@ class Programs:
             return
         process = ClientProcess(self.world, Random(self.dice.getrandbits(64)), self._ports.get)
         process.clock_drift = max(0, *(member.computer.ppm for member in self.world.members.values()))
+        process.request_delay = self._request_delay
         self._running[number] = process
         process.start(self._run(number) if number else self._probe(), partial(self._ended, number))
         if number and self.client_faults:
@@ -227,6 +224,9 @@ class Programs:
                     except OstrakaError:
                         continue
             await asyncio.sleep(0.1)
+
+    def _request_delay(self) -> Duration:
+        return self.world.network.faults.request_delay()  # A fault may begin after the process.
 
     def _ended(self, number: int, error: BaseException | None) -> None:
         """Start a killed program again. After an error, end all programs, and then fail the run."""

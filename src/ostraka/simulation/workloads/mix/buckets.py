@@ -33,6 +33,7 @@ TYPES: Final = {
 }
 """The type of each bucket, by its name. A run has some of them."""
 
+_SERVICE: Final = "/ostraka.v1.Buckets"
 KEYS_PER_BUCKET: Final = 3
 BASE: Final = 4
 DIGITS: Final = 26
@@ -71,7 +72,8 @@ class BucketCalls(BucketClients):
 
     def draw_actions(self, dice: Dice) -> list[Action]:
         """The calls of a run."""
-        return [*[self.change] * 6, *draw_weights(dice, (self.change, self.read)), *[self.change_ring] * roll(dice, 2)]
+        rare = [each for each in (self.change_ring, self.use_short_lived) if roll(dice, 2)]
+        return [*[self.change] * 6, *draw_weights(dice, (self.change, self.read)), *rare]
 
     # The history.
 
@@ -189,15 +191,24 @@ class BucketCalls(BucketClients):
     async def change_ring(self, caller: Caller) -> None:
         """Let a member leave the ring if enough others remain, or let it join in any failure domain."""
         client, actions = caller.client(), etcd.BucketChangeRingRequest
-        ring = (await client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest())).members
+        ring = (await client.call(f"{_SERVICE}/List", etcd.BucketListRequest())).members
         member = pick(caller.dice, self._world.nodes)
         leaves = len(ring) > self.replicas and roll(caller.dice, 3)
         action, domain = (actions.LEAVE, "") if leaves else (actions.JOIN, pick(caller.dice, ("", "a", "b")))
         if member not in self._world.destroyed:
             with caller.calling("leave the ring" if leaves else "join the ring", f"n{member} {domain}"):
-                await client.call(
-                    "/ostraka.v1.Buckets/ChangeRing", actions(member=member, action=action, domain=domain)
-                )
+                await client.call(f"{_SERVICE}/ChangeRing", actions(member=member, action=action, domain=domain))
+
+    async def use_short_lived(self, caller: Caller) -> None:
+        """Create, change or delete another bucket. This must not disturb the others."""
+        client, name, choice = caller.client(), "short-lived", roll(caller.dice, 4)
+        with caller.calling("another bucket", str(choice)):
+            if choice == 0:
+                await client.call(f"{_SERVICE}/Create", etcd.BucketCreateRequest(name=name, type="counter"))
+            elif choice == 1:
+                await client.call(f"{_SERVICE}/Delete", etcd.BucketDeleteRequest(name=name))
+            else:
+                await client.bucket(name).counter(str(caller.number)).add()
 
     # The checks after the run.
 

@@ -1,4 +1,4 @@
-"""A caller of the mix: the clients of one program, and the choice of its next call."""
+"""The callers of the mix, their clients, and the random choice of their calls."""
 
 from __future__ import annotations
 
@@ -28,42 +28,44 @@ def pick(dice: Dice, choices: Sequence[T]) -> T:
 
 def draw_weights(dice: Dice, actions: Sequence[T]) -> list[T]:
     """A random subset of the actions, in which some are repeated, so that they are picked more often."""
-    return [each for each in actions for _ in range(pick(dice, (0, 1, 1, 4)))] or [*actions]
+    one_in = pick(dice, (1, 2, 2, 4))
+    chosen = [each for each in actions if roll(dice, one_in) == 0] or [pick(dice, actions)]
+    return [each for each in chosen for _ in range(pick(dice, (1, 1, 4)))]
 
 
-class Caller(AsyncExitStack):
-    """The clients with which a program makes some calls, one after the other. They are closed at the end."""
+class Clients(AsyncExitStack):
+    """The clients of one process, which its callers share. They are created when needed, and closed at the end."""
 
-    def __init__(self, world: World, name: str, node: NodeId, timeout: float) -> None:
-        """`node`: the only endpoint; 0: all members. `timeout`: seconds for each call."""
+    def __init__(self, timeout: float) -> None:
+        """`timeout`: seconds for each call."""
         super().__init__()
+        self._timeout: Final = timeout
+        self._clients: Final[dict[tuple[str, tuple[NodeId, ...]], AsyncClient]] = {}
+
+    def get(self, keyspace: str, nodes: tuple[NodeId, ...]) -> AsyncClient:
+        """The client of a keyspace, with these members as its endpoints."""
+        if (keyspace, nodes) not in self._clients:
+            client = AsyncClient([f"n{each}:2379" for each in nodes], timeout=self._timeout, keyspace=keyspace)
+            self._clients[keyspace, nodes] = client
+            self.push_async_callback(client.close)
+        return self._clients[keyspace, nodes]
+
+
+class Caller:
+    """A part of a program that makes one call after the other."""
+
+    def __init__(self, world: World, name: str, clients: Clients, node: NodeId) -> None:
+        """`node`: its only endpoint. 0: all members, so that retries go to other ones."""
         self.name: Final = name
         self.node: Final = node
-        self.dice = Random(0)  # Each call gets its own random source.
         self.number = 0  # The number of the present call, among those of all callers.
+        self.dice = Random(0)  # Each call gets its own random source.
         self._world: Final = world
-        self._timeout: Final = timeout
-        self._clients: Final[dict[str, AsyncClient]] = {}
+        self._clients: Final = clients
 
     def client(self, keyspace: str = "") -> AsyncClient:
         """The client of a keyspace."""
-        if keyspace not in self._clients:
-            endpoints = [f"n{each}:2379" for each in ([self.node] if self.node else self._world.nodes)]
-            self._clients[keyspace] = AsyncClient(endpoints, timeout=self._timeout, keyspace=keyspace)
-            self.push_async_callback(self._clients[keyspace].close)
-        return self._clients[keyspace]
-
-    def in_background(self, work: Awaitable[None]) -> None:
-        """Let some work go on until the clients are closed. If it fails, the caller fails then."""
-        task = asyncio.ensure_future(work)
-
-        async def end() -> None:
-            task.cancel()
-            await asyncio.wait([task])
-            if not task.cancelled():
-                task.result()
-
-        self.push_async_callback(end)
+        return self._clients.get(keyspace, (self.node,) if self.node else tuple(self._world.nodes))
 
     @contextmanager
     def calling(self, kind: str, details: str, effect: str = "") -> Iterator[None]:

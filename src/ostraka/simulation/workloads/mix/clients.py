@@ -25,14 +25,13 @@ from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.judges.keyspaces import DEFAULT, KeyspaceJudge
 from ostraka.simulation.workloads.mix.buckets import BucketCalls
-from ostraka.simulation.workloads.mix.caller import Action, Caller, pick
-from ostraka.simulation.workloads.mix.keyspaces import KeyspaceCalls, ShardedCalls
-from ostraka.simulation.workloads.programs import Programs
+from ostraka.simulation.workloads.mix.caller import Action, Caller, Clients, pick
+from ostraka.simulation.workloads.mix.keyspaces import DefaultCalls, KeyspaceCalls, ShardedCalls
+from ostraka.simulation.workloads.programs import CLIENT_FAULTS, Programs
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
-MAX_CALLS_PER_CALLER: Final = 30
 RETRY_PAUSE: Final = 0.05  # Seconds between two attempts of a call that must succeed.
 
 
@@ -48,23 +47,28 @@ class Mix(Programs):
         names = ("one", "two")[: pick(dice, (1, 1, 1, 2))] if features & 2 else ()
         self._judge: Final = KeyspaceJudge(world)
         self._sharded: Final = [ShardedCalls(world, self._judge, name) for name in names]
-        self._keyspaces: Final = [KeyspaceCalls(world, self._judge, DEFAULT)] * (features & 1) + [*self._sharded]
+        default = [DefaultCalls(world, self._judge, DEFAULT)] if features & 1 else []
+        self._keyspaces: Final[Sequence[KeyspaceCalls]] = [*default, *self._sharded]
         self._buckets: Final = BucketCalls(world, world.dice("buckets")) if features & 4 else None
         self._actions: Final = [each.draw_actions(dice) for each in self._keyspaces]  # The calls of each feature.
         if self._buckets is not None:
             self._actions.append(self._buckets.draw_actions(dice))
-        self._timeout: Final = pick(dice, (0.6, 1.0, 2.0))
-        self._pause: Final = pick(dice, (100, 200, 400))  # Maximum milliseconds between two calls of a program.
+        self._timeout: Final = pick(dice, (0.6, 1.0, 1.5))
         self._called = 0
         self._is_calling = False
-        self.processes = min(4 + roll(dice, 4), world.scenario.clients or 7)
+        self.client_faults = tuple(each for each in CLIENT_FAULTS if roll(dice, 2))
+        processes = 2 + roll(dice, 3)
+        self.processes = min(processes, world.scenario.clients or processes)
+        self._pause: Final = processes * pick(
+            dice, (25, 50, 80)
+        )  # Maximum milliseconds between two calls of a program.
 
     # Before the faults.
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         """Draw the faults. Most runs have only a few, since features can only meet while the cluster works."""
         dice = self.world.dice("faults of the mix")
-        one_in = pick(dice, (1, 3, 3, 8))
+        one_in = pick(dice, (1, 3, 3, 3, 8, 8, 8, 8))
         drawn = draw_faults(self.world.dice, [each for each in tolerated if each is not Upgrades])
         own = draw_faults(self.world.dice, MIX_FAULTS)
         return [*[each for each in drawn if roll(dice, one_in) == 0], *own]
@@ -88,21 +92,38 @@ class Mix(Programs):
     # During the faults.
 
     async def program(self, client: AsyncClient, number: int) -> None:
-        """Make some calls: to one member, or to all of them, with retries at the others."""
+        """Begin calls at random times, whether or not earlier ones have ended. So faults don't slow the load down."""
+        idle: list[Caller] = []
+        tasks: list[asyncio.Task[Caller]] = []
+        async with Clients(self._timeout) as clients:
+            try:
+                while not self.world.faults_ended or tasks:
+                    await asyncio.sleep(roll(self.dice, self._pause) / 1000)
+                    idle += [each.result() for each in tasks if each.done()]
+                    del idle[: roll(self.dice, 4) == 0]  # Callers come and go, with their sessions and their members.
+                    tasks = [each for each in tasks if not each.done()]
+                    if self._is_calling and not self.world.faults_ended:
+                        node = 0 if roll(self.dice, 3) else pick(self.dice, self.world.nodes)
+                        caller = idle.pop(0) if idle else Caller(self.world, f"program {number}", clients, node)
+                        tasks.append(asyncio.create_task(self._call(caller)))
+            finally:
+                for task in tasks:
+                    if task.done():
+                        task.result()  # Raises the error of a failed check.
+                    task.cancel()
+        await asyncio.Event().wait()  # Otherwise the program would begin again.
+
+    async def _call(self, caller: Caller) -> Caller:
+        """Make a few calls to one feature without a pause."""
         dice, world = self.dice, self.world
-        node = pick(dice, world.nodes) if roll(dice, 2) else 0
-        async with Caller(world, f"program {number}", node, self._timeout) as caller:
-            actions = pick(dice, self._actions)
-            for _ in range(1 + roll(dice, MAX_CALLS_PER_CALLER)):
-                if roll(dice, 2):
-                    await asyncio.sleep(roll(dice, self._pause) / 1000)
-                if roll(dice, 4) == 0:
-                    actions = pick(dice, self._actions)
-                if self._is_calling and not world.faults_ended and world.allows_call(self._called):
-                    self._next_call(caller)
+        actions = pick(dice, self._actions)
+        for _ in range(pick(dice, (1, 1, 2, 3))):
+            if world.allows_call(self._called):
+                self._next_call(caller)
+                with suppress(OstrakaError):
                     if not world.is_left_out(caller.number):
-                        with suppress(OstrakaError):
-                            await pick(caller.dice, actions)(caller)
+                        await pick(caller.dice, actions)(caller)
+        return caller
 
     def _next_call(self, caller: Caller) -> None:
         self._called += 1
@@ -116,9 +137,9 @@ class Mix(Programs):
     def check(self) -> None:
         """Check that all features serve their clients again, and that all answers were right."""
         world = self.world
-        group = world.members[world.nodes[0]].keyspaces
-        assert group is not None, "all nodes are running"
-        present = {each.name: each.number for each in group.known()}
+        keyspaces = world.members[world.nodes[0]].keyspaces
+        assert keyspaces is not None, "all nodes are running"
+        present = {each.name: each.number for each in keyspaces.known()}
         for keyspace in self._keyspaces:
             if keyspace.name == DEFAULT or keyspace.name in present:
                 self._insist(keyspace.watch_all, "watches have all events")
@@ -138,7 +159,8 @@ class Mix(Programs):
         ended: list[BaseException | None] = []
 
         async def repeat() -> None:
-            async with Caller(world, "operator", node, 2.0) as caller:
+            async with Clients(2.0) as clients:
+                caller = Caller(world, "operator", clients, node)
                 while True:
                     self._next_call(caller)
                     try:

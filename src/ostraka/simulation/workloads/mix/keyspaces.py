@@ -9,12 +9,23 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
 from ostraka.checkers import watch
-from ostraka.client import AsyncTransaction, AsyncWatch, Bookmark, Delete, Event, Get, KeyValue, ModRevision, Put, Txn
+from ostraka.client import (
+    AsyncTransaction,
+    AsyncWatch,
+    Bookmark,
+    CreateRevision,
+    Delete,
+    Event,
+    Get,
+    KeyValue,
+    ModRevision,
+    Put,
+    Txn,
+)
 from ostraka.client.kv import AsyncKV
 from ostraka.errors import EventsLost, NotExecuted, OstrakaError
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.judges.keyspaces import (
-    DEFAULT,
     PREFIX,
     KeyspaceCall,
     KeyspaceJudge,
@@ -44,7 +55,7 @@ class KeyspaceCalls:
 
     def draw_actions(self, dice: Dice) -> list[Action]:
         """The calls of a run. Each run has puts."""
-        reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.begin_watch)
+        reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.watch_briefly)
         return [self.put, *draw_weights(dice, (self.put, self.delete, self.txn, self.compact, *reads))]
 
     @contextmanager
@@ -63,9 +74,7 @@ class KeyspaceCalls:
         return self._revisions[-1 - roll(dice, 1 + roll(dice, len(self._revisions)))]
 
     def _writer(self, caller: Caller) -> AsyncKV:
-        """A client, or a session, which repeats writes with an unknown outcome."""
-        client = caller.client(self.name)
-        return client.session() if self.name == DEFAULT and roll(caller.dice, 2) else client
+        return caller.client(self.name)
 
     # Writes.
 
@@ -107,7 +116,7 @@ class KeyspaceCalls:
         )
 
     async def compact(self, caller: Caller) -> None:
-        revision = self._old_revision(caller.dice)
+        revision = self._old_revision(caller.dice) if roll(caller.dice, 2) else max(self._revisions)
         self._compactions.append(revision)
         try:
             with caller.calling("compact", f"{revision} in {self.name or 'default'}"):
@@ -144,24 +153,24 @@ class KeyspaceCalls:
 
     # Watches.
 
-    async def begin_watch(self, caller: Caller) -> None:
-        """Create a watch, from an old revision or from now on. It is read until the caller ends."""
+    async def watch_briefly(self, caller: Caller) -> None:
+        """Create a watch, from an old revision or from now on. Read it for a while."""
         dice = caller.dice
         start = self._old_revision(dice) if roll(dice, 3) else 0
         span, puts = _any_span(dice) if roll(dice, 2) else ALL_KEYS, bool(roll(dice, 8))
         request = watch.Request(*span, start, puts=puts, prev_kv=bool(roll(dice, 3)))
-        caller.in_background(self._receive(*await self._create_watch(caller, request)))
-        await asyncio.sleep(0)  # Cancelling a task before its first step would leave its work unawaited.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(roll(dice, 1500) / 1000):
+                await self._watch(caller, request)
 
     async def watch_all(self, caller: Caller) -> None:
         """Put a key, and then watch the whole history up to this put."""
         await self.put(caller)
         last = self._revisions[-1]
         start = max([1, *[each for each in self._compactions if each <= last]])
-        events, record = await self._create_watch(caller, watch.Request(*ALL_KEYS, start, prev_kv=True))
-        await self._receive(events, record, last)
+        await self._watch(caller, watch.Request(*ALL_KEYS, start, prev_kv=True), last)
 
-    async def _create_watch(self, caller: Caller, request: watch.Request) -> tuple[AsyncWatch[Any], watch.Watch]:
+    async def _watch(self, caller: Caller, request: watch.Request, last: int = 0) -> None:
         with self._calling(caller, "watch", request) as call:
             call.is_linearizable, call.watch = False, watch.Watch(request, [])
             options: dict[str, Any] = {
@@ -170,10 +179,11 @@ class KeyspaceCalls:
                 "puts": request.puts,
             }
             events = caller.client(self.name).watch(request.key, request.range_end, bookmarks=True, **options)
-            caller.push_async_callback(events.close)
-            return await events, call.watch
+            await events
+        async with events:
+            await self._receive(events, call.watch, last)
 
-    async def _receive(self, events: AsyncWatch[Any], record: watch.Watch, last: int = 0) -> None:
+    async def _receive(self, events: AsyncWatch[Any], record: watch.Watch, last: int) -> None:
         """Record the responses of a watch, until it ends, or has reached the revision `last`."""
         try:
             async for first in events:
@@ -196,6 +206,27 @@ class KeyspaceCalls:
                 record.responses.append(watch.Response(0, canceled=True, compact_revision=lost.last + 1))
         except OstrakaError as error:
             self._world.counts[f"a watch that ended: {type(error).__name__}"] += 1
+
+
+class DefaultCalls(KeyspaceCalls):
+    """The calls to the default keyspace. It also has sessions, leases and locks."""
+
+    def draw_actions(self, dice: Dice) -> list[Action]:
+        return [*super().draw_actions(dice), *[self.lock] * (roll(dice, 4) == 0)]
+
+    def _writer(self, caller: Caller) -> AsyncKV:
+        """A client, or a session, which repeats writes with an unknown outcome."""
+        return caller.client().session() if roll(caller.dice, 2) else caller.client()
+
+    async def lock(self, caller: Caller) -> None:
+        """Check that each owner of a lock has a higher fencing token than all earlier ones."""
+        client = caller.client()
+        with caller.calling("lock", "and write"):
+            async with client.lock(pick(caller.dice, ("a", "b", "c")), ttl=1) as held:
+                put = Put(b"owner of " + held.key[:1], str(held.token), prev_kv=True)
+                done: Any = await client.txn().when(CreateRevision(held.key) == held.token).then(put).commit()
+                before = done.responses[0].previous if done.succeeded else None
+                assert before is None or int(before.value) < held.token, f"token {held.token} has followed {before}"
 
 
 class ShardedCalls(KeyspaceCalls):
@@ -226,6 +257,8 @@ class ShardedCalls(KeyspaceCalls):
 
         with self._calling(caller, kind, (spans, puts, deletions)) as call:
             call.puts, call.deletions = puts, deletions if spans else []
+            if not spans:
+                self._judge.unbound.add(call.name)
             if roll(caller.dice, 2):
                 call.revision = (await client.transactional(run)()).revision
             else:

@@ -115,3 +115,15 @@ def test_too_many_requests_means_that_nothing_was_executed() -> None:
     world.decided(PUT, etcd.PutRequest(key=b"k", value=bytes(100 << 10)))
     world.member.unread.update(dict.fromkeys(range(8), MAX_UNREAD_TOTAL // 8), {})
     assert world.refused(RANGE, etcd.RangeRequest(key=b"k"))[1] == "etcdserver: too many requests"
+
+
+@pytest.mark.parametrize(("first", "request_"), WRITES, ids=[path for path, _ in WRITES])
+def test_a_number_that_was_used_for_another_method_is_refused(first: str, request_) -> None:
+    world = World()
+    world.decided(PUT, SET)
+    client = begun(world)
+    world.decided(first, request_, **ids(client))
+    for path, other in WRITES:
+        if path != first:
+            status, text = world.refused(path, other, **ids(client))
+            assert status == Status.INVALID_ARGUMENT and "its own number" in text

@@ -18,6 +18,7 @@ from ostraka.database.commands import (
     CheckSize,
     Compact,
     CompactDone,
+    DeleteDone,
     DeleteRange,
     Failure,
     Put,
@@ -27,6 +28,7 @@ from ostraka.database.commands import (
     Sweep,
     SweepDone,
     Txn,
+    TxnDone,
     encode,
 )
 from ostraka.database.error_messages import EMPTY_KEY, TOO_MANY_OPERATIONS
@@ -73,6 +75,16 @@ Each operation takes a microsecond."""
 NO_KEY: Final[Refusal] = (EMPTY_KEY.code, EMPTY_KEY.message)
 _NO_ORDERS: Final[Refusal] = (Status.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
 _NO_FILTERS: Final[Refusal] = (Status.UNIMPLEMENTED, "RangeStream does not support revision filters")
+_NUMBER_USED: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    "ostraka: the session has used this ostraka-request for another method: give each request its own number; nothing "
+    "was done",
+)
+_RESULTS: Final[dict[str, tuple[type, ...]]] = {
+    "/etcdserverpb.KV/DeleteRange": (DeleteDone,),
+    "/etcdserverpb.KV/Txn": (TxnDone,),
+    "/etcdserverpb.KV/Compact": (CompactDone, SweepDone),
+}
 
 Pack = Callable[[Packer, Any], bytes]
 """Packs the response from a command's result."""
@@ -332,8 +344,7 @@ class _Put(PendingCall):
         if type(done) is PutDone:
             finish(self.call, self.tally, self.member.packer.put_response(done.revision, done.previous), True)
         else:
-            assert isinstance(done, Failure), f"the machine answered a put with {done}"
-            refuse(self.call, self.tally, (done.code, done.message))
+            self.refuse(_refusal_for(done))
 
 
 class _Range(PendingCall):
@@ -368,10 +379,10 @@ class _Write(PendingCall):
         self.pack = pack
 
     def replied(self, done: Any) -> None:
-        if type(done) is Failure:
-            refuse(self.call, self.tally, (done.code, done.message))
-        else:
+        if type(done) in _RESULTS[self.tally.path]:
             self.done(done)
+        else:
+            self.refuse(_refusal_for(done))
 
     def done(self, done: Any) -> None:
         """Answer the call, since the command has been executed."""
@@ -396,6 +407,11 @@ class _Compact(_Write):
             self.member.group.propose(Request(encode(Sweep())), self.answered)
         else:
             super().done(done)
+
+
+def _refusal_for(reply: Any) -> Refusal:
+    """The refusal for a reply that is no result of the call's method. A session may have stored it for another one."""
+    return (reply.code, reply.message) if type(reply) is Failure else _NUMBER_USED
 
 
 def _header(packer: Packer, done: CompactDone | SweepDone) -> bytes:

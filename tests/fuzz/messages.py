@@ -73,6 +73,7 @@ class Requests:
     def __init__(self, peer_url: str) -> None:
         """`peer_url`: the only URL that new members get."""
         self._known: dict[tuple[str, type], deque[Any]] = {("peerURLs", str): deque([peer_url])}
+        self._valid: dict[type, deque[Any]] = {}
 
     def learn(self, reply: Any) -> None:
         """Remember the values in a reply. The user root is left out, so that the test keeps its permissions."""
@@ -83,10 +84,19 @@ class Requests:
                 elif value != "root" and not field.name.endswith("URLs") and len(repr(value)) < 1000:
                     self._known.setdefault((field.name, type(value)), deque(maxlen=8)).append(value)
 
+    def succeeded(self, request: Any) -> None:
+        """Remember a request that has passed all checks."""
+        if request.ByteSize() < 200:
+            self._valid.setdefault(type(request), deque(maxlen=30)).append(request)
+
     def make(self, kind: Any, dice: Random) -> Any:
-        """A message of this class."""
-        message = kind()
-        _Filler(self._known, dice).fill(message, 0)
+        """A message of this class: a new one, or a valid one with one changed field."""
+        message, filler, valid = kind(), _Filler(self._known, dice), list(self._valid.get(kind, ()))
+        if dice.random() < 0.6 and valid:
+            message.CopyFrom(dice.choice(valid))
+            filler.change(message, 0)
+        else:
+            filler.fill(message, 0)
         return message
 
 
@@ -94,7 +104,7 @@ class _Filler:
     def __init__(self, known: dict[tuple[str, type], deque[Any]], dice: Random) -> None:
         self._known, self._dice = known, dice
         self._oddness = dice.choice((0, 0.05, 0.2, 0.2, 0.6))  # The share of odd fields.
-        self._presence = dice.choice((0, 0.2, 0.5, 0.5, 0.9, 0.9, 1))  # The share of optional fields that are set.
+        self._presence = dice.choice((0, 0.1, 0.1, 0.1, 0.3, 0.5, 0.9))  # The share of optional fields that are set.
         self._depth = dice.choice((4,) * 9 + (dice.randint(5, MAX_DEPTH),))
         self._room = MESSAGE_BYTES
 
@@ -116,6 +126,18 @@ class _Filler:
         if path is not None:
             inner = getattr(message, path.name)
             self.fill(inner.add() if path.is_repeated else inner, depth + 1)
+
+    def change(self, message: Any, depth: int) -> None:
+        """Give one field of this message, or of a message in it, a new value."""
+        dice = self._dice
+        inner = [
+            value[0] if field.is_repeated else value for field, value in message.ListFields() if field.message_type
+        ]
+        if inner and dice.random() < 0.6:
+            self.change(dice.choice(inner), depth + 1)
+        elif fields := list(message.DESCRIPTOR.fields):
+            self._oddness = 0.5
+            self._set(message, dice.choice(fields), depth)
 
     def _set(self, message: Any, field: Field, depth: int) -> None:
         target = getattr(message, field.name)

@@ -34,7 +34,7 @@ def reads_the_local_state(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignores_compares(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(txn, "_is_true", lambda table, compare: True)
+    patch.setattr(txn, "_is_true", lambda table, compare, cost: True)
 
 
 BUGS = {

@@ -70,7 +70,7 @@ def compares_after_earlier_operations(patch: Patch) -> None:
         txn,
         "_execute_branch",
         "_execute_branch(table, next(nested)",
-        "_execute_branch(table, _choose_branch(table, operation)",
+        "_execute_branch(table, _choose_branch(table, operation, Cost())",
     )
 
 

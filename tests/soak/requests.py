@@ -137,12 +137,19 @@ class Trial:
         login = self.do("Auth/Authenticate", name=user, password="p")
         self._tokens[user] = login.token if login else ""
 
+    def _allow_requests(self) -> None:
+        """Enable authentication, log in, and clear all alarms."""
+        self._log_in("root")
+        self.do("Auth/AuthEnable")
+        for user in self._tokens:
+            self._log_in(user)
+        listed = self.do("Maintenance/Alarm")  # None if another request has just ended the login.
+        for alarm in listed.alarms if listed else ():
+            self.do("Maintenance/Alarm", action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
+
     def repair(self) -> None:
         """Undo what valid requests have done to members, alarms, users, keyspaces and buckets."""
-        self.do("Auth/AuthEnable")
-        self._log_in("root")
-        for alarm in self.do("Maintenance/Alarm").alarms:
-            self.do("Maintenance/Alarm", action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
+        self._allow_requests()
         for added in {each.ID for each in self.do("Cluster/MemberList", linearizable=True).members} - self._members:
             self.do("Cluster/MemberRemove", ID=added)
         keyspaces = {each.name for each in self.do("Keyspaces/List").keyspaces}
@@ -232,10 +239,10 @@ class Trial:
             raise
         self.sent[method.path] += 1
         self.succeeded[method.path] += succeeded
-        if succeeded and method.path.endswith(("/AuthDisable", "/AuthEnable")):
-            self.do("Auth/AuthEnable")
-            self._log_in("root")
-            self._log_in("ann")
+        if succeeded:
+            self._requests.succeeded(messages[0])
+        if succeeded and method.path.endswith(("/AuthDisable", "/AuthEnable", "/Alarm")):
+            self._allow_requests()
 
     def _metadata(self, method: Method, dice: Random) -> dict[str, str]:
         metadata = {"token": self._tokens[dice.choice(("root", "root", "root", "ann"))]}

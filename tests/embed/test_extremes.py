@@ -64,7 +64,7 @@ def extreme(seed):
     return dice.choice(
         [
             *[lambda: dice.choice(scalars)] * 5,
-            lambda: nested(dice.choice([150, 197, 198, 199, 200, 201, 400, 900, 975, 5000])),
+            lambda: nested(dice.choice([99, 100, 197, 198, 199, 200, 201, 400, 900, 975, 5000])),
             lambda: [*range(5000)],
             lambda: {"a", "b", (1, frozenset("cd")), dice.choice(scalars[:4])},
             lambda: {Pair(frozenset("ab")): extreme(inner)},
@@ -169,9 +169,9 @@ def test_members_run_agree_and_restart_after_extreme_calls(seed, tmp_path):
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("depth", [200, 975, 5 * sys.getrecursionlimit()])
+@pytest.mark.parametrize("depth", [100, 975, 5 * sys.getrecursionlimit()])
 def test_a_deep_argument_is_refused_before_it_enters_the_log(depth):
     keep = replicate(Anything)._method("keep")
-    assert keep.encode_call((0, nested(199)), {})
-    with pytest.raises(TypeError, match="more than 200 levels deep"):
+    assert keep.encode_call((0, nested(99)), {})
+    with pytest.raises(TypeError, match="more than 100 levels"):
         keep.encode_call((0, nested(depth)), {})

@@ -28,6 +28,8 @@ R = TypeVar("R")
 
 encode: Final = msgspec.msgpack.Encoder().encode
 
+MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Levels. An object has more, so that it can store its arguments.
+
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.
@@ -121,11 +123,12 @@ class Method:
         try:
             encoded = encode((self.key, arguments))
             if not self._fits(*arguments):
-                if len(encoded) > MAX_DEPTH:  # Each level has a byte at least.
-                    Shape(arguments)
+                # Each level has a byte at least.
+                if len(encoded) > MAX_ARGUMENT_DEPTH and len(Shape(arguments).types) > MAX_ARGUMENT_DEPTH + 1:
+                    raise TooDeep
                 self._decode_call(encoded)  # This finds wrong types before the call is sent to the replicas.
-        except RecursionError:
-            raise TypeError(f"{self.full_name}: an argument is nested more than {MAX_DEPTH} levels deep") from None
+        except (RecursionError, TooDeep):
+            raise TypeError(f"{self.full_name}: an argument has more than {MAX_ARGUMENT_DEPTH} levels") from None
         except (TypeError, ValueError, msgspec.DecodeError, OverflowError) as error:
             raise TypeError(f"{self.full_name}: {error}") from None
         return encoded

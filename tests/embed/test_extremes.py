@@ -99,7 +99,7 @@ class Anything:
 
     def fail(self, kind: int, seed: int):
         self.count += 1
-        kinds = (ValueError, KeyError, StopIteration, SystemExit, asyncio.CancelledError, Speechless)
+        kinds = (ValueError, KeyError, StopIteration, GeneratorExit, asyncio.CancelledError, Speechless)
         raise (kinds[kind](extreme(seed)) if kind < len(kinds) else Demanding({"key": []}))
 
     @read

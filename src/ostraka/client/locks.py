@@ -31,7 +31,7 @@ from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss
 from ostraka.client.operations import CreateRevision, Delete, Get, Key, Put, Txn, as_bytes
 from ostraka.client.outcomes import is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.results import KeyValue, Order, RangeResult, SortBy, TxnResult
-from ostraka.client.watch import AsyncWatch, Event, create_request
+from ostraka.client.watch import AsyncWatch, Event, _mark_retrieved, create_request
 from ostraka.errors import EventsLost, Interrupted, NotExecuted, NotOwner, OstrakaError, OutcomeUnknown
 
 RETRY_PAUSE: Final = 0.1
@@ -155,6 +155,7 @@ class AsyncQueuedKey:
                         await wait_for_any(self._turn.wait(), self.lost.wait())
                         self._require_place()
                 self._enqueuing = asyncio.ensure_future(self._enqueue())
+                self._enqueuing.add_done_callback(_mark_retrieved)  # Its caller may be cancelled before an error.
                 await asyncio.shield(self._enqueuing)
                 return await self._await_turn()
         except BaseException:  # After any error or cancellation, other clients must not wait for this key.

@@ -108,9 +108,8 @@ class ReplicatedObjects:
         prefix = b"w" if certified else b"\0w"
         self._checkpoint_rows: Final = (prefix + b"c", prefix + b"d")
         self._journal_rows: Final = (prefix + b"j", prefix + b"k")  # `database.call_journal` writes them, too.
-        self._postponed_row: Final = (
-            prefix + b"p"
-        )  # After a failed checkpoint: the journal's size for the next attempt.
+        # After a checkpoint that could not be written: the size of the journal for the next attempt.
+        self._postponed_row: Final = prefix + b"p"
         self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
         self._executed: list[bytes] = []  # The calls of the present log entry.
         self.checksum = int.from_bytes(table.get(_CHECKSUM) or b"", "big")  # The checksum of all replies.
@@ -179,9 +178,10 @@ class ReplicatedObjects:
             try:
                 result = execute(*call.arguments)
                 results.append(None if result is None else encode_result(result, is_exact))
-            except (MemoryError, KeyboardInterrupt):  # Only this replica has them. It ends, and repeats the call later.
+            except (MemoryError, KeyboardInterrupt, SystemExit):
+                # Other replicas may have enough memory, or no signal. So this one ends, and repeats the call later.
                 raise
-            except BaseException as error:  # noqa: BLE001 - `sys.exit` in a method would end all members.
+            except BaseException as error:  # noqa: BLE001 - for example, CancelledError is no `Exception`.
                 unchanged = unchanged or self._decode(encoded)
                 self._undo(target, unchanged, len(results))
                 if (stored := target.stored(is_exact)) is not None:

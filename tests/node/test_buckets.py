@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.buckets.operations import Add
+from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get
 from ostraka.buckets.ring_changes import drop
 from ostraka.consensus.raft import RAFT
@@ -18,6 +19,7 @@ from ostraka.node import buckets
 from ostraka.node.host import MAX_SEGMENTS
 
 from .small_cluster import Cluster
+from .test_rollback import copy_of, roll_back
 
 
 @pytest.fixture
@@ -89,6 +91,19 @@ def test_a_node_that_has_lost_writes_names_its_next_ones_differently(lost):
     assert {ask(cluster, each, Get(1, b"k")).value for each in (1, 2, 3)} == {52}
     cluster.restart(1)
     assert cluster.nodes[1].buckets.driver.replica.disk == renamed
+
+
+def test_a_node_with_an_older_disk_loses_no_write_and_leaves_the_reads_until_it_has_caught_up(cluster):
+    add(cluster, 1, b"k")
+    copy = copy_of(cluster.nodes[1])
+    cluster.wait(1)
+    add(cluster, 1, b"k")
+    cluster.wait(2)
+    replica = roll_back(cluster, 1, copy).buckets.driver.replica
+    cluster.until(lambda: not replica.knowledge(1, partition_of(b"k")).whole)
+    assert add(cluster, 1, b"k") == 3
+    cluster.wait(5)
+    assert add(cluster, 1, b"k") == ask(cluster, 2, Get(1, b"k", read=3)).value == 4
 
 
 def test_the_ring_follows_the_members(cluster):

@@ -148,6 +148,20 @@ def test_a_key_has_the_permissions_of_its_path(world):
     assert end(world, CHANGE, ADD) == (Status.INVALID_ARGUMENT, "etcdserver: user name is empty")
 
 
+def test_a_deletion_is_acknowledged_when_the_other_members_know_it(world):
+    world.group.propose(Request(encode(CreateBucket("new", CART.type, 2, 1, 1, 1, True, (ME, OTHER)))), print)
+    world.group.decide()
+    announced = []
+    world.member.buckets.announce_deletion = lambda *arguments: announced.append(arguments)
+    outcomes = world.call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name="new"))
+    world.settle()
+    [([before], then)] = announced
+    assert before.name == "new" and not outcomes
+    then()
+    world.deliver()
+    assert outcomes[0].status == Status.OK
+
+
 def test_users_list_only_buckets_of_which_they_may_read_a_key(world):
     for name in ("car", "cart", "cart-2"):
         command = CreateBucket(name, CART.type, 2, 1, 1, 1, True, (ME, OTHER))

@@ -31,7 +31,7 @@ INSTANCE_ATTRIBUTES = {
     blocking.Election: {"name"},
 }
 """Attributes that the classes for asyncio set in `__init__`."""
-INTERNAL = {"prefix", "set", "pop", "wait_until_owner", "begin"}
+INTERNAL = {"prefix", "set", "pop", "wait_until_owner", "claim", "begin"}
 """Public methods that only the classes for asyncio use."""
 
 

@@ -377,7 +377,7 @@ PAIRS = [
 
 @pytest.mark.parametrize(("original", "wrapper"), PAIRS, ids=lambda each: each.__name__)
 def test_the_recipes_for_threads_have_the_same_methods(original, wrapper):
-    internal = {"prefix", "pairs", "wait_until_owner"}
+    internal = {"prefix", "pairs", "wait_until_owner", "claim"}
     names = {name for name in dir(original) if not name.startswith("_")} - internal
     assert names <= set(dir(wrapper)), f"{wrapper.__name__} lacks {names - set(dir(wrapper))}"
     arguments = [list(inspect.signature(each.__init__).parameters) for each in (original, wrapper)]

@@ -22,7 +22,9 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
+from ostraka.cli.__main__ import main
 from ostraka.client import Client
+from tests.certificates import Authority
 from tests.deploy.shipped import image_command, image_variables
 from tests.process.recorder import until
 
@@ -74,32 +76,100 @@ def composed() -> list[Container]:
     return [Container(name, arguments, image_variables() | each["environment"]) for name, each in services.items()]
 
 
+class Machines(contextlib.ExitStack):
+    """The processes of containers. Each host has an address on the loopback device, and a volume."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self.directory = directory
+        self.addresses: dict[str, str] = {}
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+
+    def address(self, host: str) -> str:
+        net = f"127.{1 + os.getpid() % 250}.{1 + os.getpid() // 250 % 250}"
+        return self.addresses.setdefault(host, f"{net}.{len(self.addresses) + 1}")
+
+    def local(self, text: str, host: str) -> str:
+        """An argument of a container, with the addresses and paths of this machine."""
+
+        def replace(found: re.Match[str]) -> str:
+            return f"//{self.address(host if found[1] in ('0.0.0.0', 'localhost') else found[1])}:"
+
+        text = re.sub(r"//([\w.-]+):", replace, text).replace("=/tls/", f"={self.directory}/tls/")
+        return text.replace("/data/", f"{self.directory / host}/")
+
+    def start(self, each: Container) -> None:
+        volume = self.directory / each.host
+        volume.mkdir(exist_ok=True)
+        command = [*COMMAND, *(self.local(argument, each.host) for argument in each.arguments)]
+        if os.geteuid() == 0 and shutil.which("unshare") and shutil.which("setpriv"):
+            command = ["unshare", "--mount", "sh", "-c", READ_ONLY, str(volume), *command]
+        variables = {name: self.local(value, each.host) for name, value in each.variables.items()}
+        log = self.enter_context(self.log(each).open("wb"))
+        process = subprocess.Popen(command, env={**os.environ, **variables}, stdout=log, stderr=log)
+        self.processes[each.host] = process
+        self.callback(process.wait)
+        self.callback(process.kill)
+
+    def stop(self, each: Container) -> None:
+        self.processes[each.host].terminate()
+        assert self.processes[each.host].wait(30) == 0
+
+    def log(self, each: Container) -> Path:
+        return self.directory / f"{each.host}.log"
+
+    def endpoint(self, each: Container) -> str:
+        return f"{self.address(each.host)}:2379"
+
+    def await_ready(self, *containers: Container) -> None:
+        endpoints = [self.endpoint(each) for each in containers]
+        until(lambda: all(map(ready, endpoints)), "\n".join(["all are ready", *map(str, map(self.log, containers))]))
+
+
 @contextlib.contextmanager
 def running(containers: Sequence[Container], directory: Path) -> Iterator[list[str]]:
     """Run these members, and return their endpoints."""
-    net = f"127.{1 + os.getpid() % 250}.{1 + os.getpid() // 250 % 250}"
-    addresses = {each.host: f"{net}.{number}" for number, each in enumerate(containers, 1)}
-
-    def local(text: str, own: str, volume: Path) -> str:
-        text = re.sub(r"//([\w.-]+):", lambda found: f"//{addresses.get(found[1], own)}:", text)
-        return text.replace("/data/", f"{volume}/")
-
-    with contextlib.ExitStack() as processes:
+    with Machines(directory) as machines:
         for each in containers:
-            own, volume = addresses[each.host], directory / each.host
-            volume.mkdir()
-            command = [*COMMAND, *(local(argument, own, volume) for argument in each.arguments)]
-            if os.geteuid() == 0 and shutil.which("unshare") and shutil.which("setpriv"):
-                command = ["unshare", "--mount", "sh", "-c", READ_ONLY, str(volume), *command]
-            variables = {name: local(value, own, volume) for name, value in each.variables.items()}
-            log = processes.enter_context((directory / f"{each.host}.log").open("wb"))
-            process = subprocess.Popen(command, env={**os.environ, **variables}, stdout=log, stderr=log)
-            processes.callback(process.wait)
-            processes.callback(process.kill)
-        endpoints = [f"{address}:2379" for address in addresses.values()]
-        logs = [directory / f"{each.host}.log" for each in containers]
-        until(lambda: all(map(ready, endpoints)), "\n".join(["all are ready", *map(str, logs)]))
-        yield endpoints
+            machines.start(each)
+        machines.await_ready(*containers)
+        yield [machines.endpoint(each) for each in containers]
+
+
+def procedure(title: str) -> list[list[str]]:
+    """The commands of the manual's paragraph with this title."""
+    text = (ROOT / "docs" / "deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
+    return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
+
+
+def follow(title: str, machines: Machines, containers: list[Container]) -> list[Container]:
+    """Run the commands of a procedure, and react as Kubernetes does. Returns the pods afterwards."""
+    for words in procedure(title):
+        named = {each.host.partition(".")[0]: each for each in containers}
+        match words:
+            case ["kubectl", "exec", "--namespace", "data", name, "--", "ostraka", *arguments]:
+                local = [machines.local(each, named[name].host) for each in arguments]
+                assert main([*local, "--endpoints", machines.endpoint(named[name])]) == 0
+            case ["kubectl", "delete", "--namespace", "data", claim, pod]:
+                each = named[pod.removeprefix("pod/")]
+                assert claim == pod.replace("pod/", "pvc/data-")
+                machines.stop(each)
+                shutil.rmtree(machines.directory / each.host)
+                machines.start(each)
+                until(lambda each=each: "has been started before" in machines.log(each).read_text(), "the pod waits")
+                with urllib.request.urlopen(f"http://{machines.address(each.host)}:2381/livez", timeout=30) as answer:
+                    assert answer.status == 200
+            case ["helm", "upgrade", "db", "deploy/helm/ostraka", "--namespace", "data", "--reuse-values", *settings]:
+                containers = pods(*settings)
+                for each in reversed(containers):  # A rolling update waits until each pod is ready.
+                    if each.host in machines.processes:
+                        machines.stop(each)
+                    machines.start(each)
+                    machines.await_ready(each)
+            case _:
+                raise AssertionError(f"an unknown command: {words}")
+    machines.await_ready(*containers)
+    return containers
 
 
 def ready(endpoint: str) -> bool:
@@ -116,6 +186,31 @@ def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
             with Client([endpoint], timeout=60) as one:
                 assert one.get("key").value == b"value"
         assert len(client.members()) == 3
+
+
+@pytest.mark.timeout(150)
+@pytest.mark.parametrize(
+    ("title", "count", "scheme"), [("A lost volume", 3, "http"), ("More members", 4, "http"), ("TLS", 3, "https")]
+)
+def test_a_procedure_of_the_manual_works(title: str, count: int, scheme: str, tmp_path: Path) -> None:
+    containers = pods()
+    with Machines(tmp_path) as machines:
+        Authority(tmp_path / "tls" / "peer").issue("tls", [machines.address(each.host) for each in containers])
+        for each in containers:
+            machines.start(each)
+        machines.await_ready(*containers)
+        with Client([machines.endpoint(containers[0])], timeout=60) as client:
+            client.put("key", "value")
+        assert procedure(title)
+        for each in follow(title, machines, containers):
+            with Client([machines.endpoint(each)], timeout=60) as client:
+                assert client.get("key").value == b"value"
+                until(
+                    lambda client=client: (
+                        [one.peer_urls[0].split(":")[0] for one in client.members()] == [scheme] * count
+                    ),
+                    "all members have their URLs",
+                )
 
 
 def test_the_chart_is_valid() -> None:

@@ -97,3 +97,16 @@ def test_a_sharded_keyspace_waits_for_each_of_its_groups():
         group.read_waiters.is_behind = False
         wait(world)
         assert world.finish(outcomes).status == 0 and watch.heard[0].created
+
+
+def test_a_stream_can_wait_for_the_default_group_and_then_for_its_keyspace():
+    world = ShardedWorld()
+    groups = [world.group, next(iter(world.local.groups.values()))]
+    for group in groups:
+        group.read_waiters.is_behind = True
+    watch = world.stream(WATCH, CREATE, **ORDERS)
+    for group in groups:
+        assert not watch.heard
+        group.read_waiters.is_behind = False
+        wait(world)
+    assert watch.heard[0].created

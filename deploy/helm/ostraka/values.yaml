@@ -7,8 +7,9 @@ imagePullSecrets: []
 # Number of members: 1, 3 or 5. To change it later, see docs/deploying.md.
 replicaCount: 3
 
-# "existing" while members are added to a running cluster.
-initialClusterState: new
+# "auto": a pod with an empty volume finds out whether to found the cluster or to join it. It founds one only if all
+# pods run, and have no data. With "new", a majority is enough.
+initialClusterState: auto
 
 # Further settings of `ostraka serve`, such as quota-backend-bytes: "4294967296".
 settings: {}

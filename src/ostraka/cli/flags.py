@@ -62,7 +62,20 @@ SUPPORTED: tuple[Flag, ...] = (
     Flag(
         "initial-cluster", T, "default=http://localhost:2380", "All members of the cluster: name=URL, comma-separated."
     ),
-    Flag("initial-cluster-state", T, "new", "'new' for a new cluster; 'existing' to join a running one."),
+    Flag(
+        "initial-cluster-state",
+        T,
+        "new",
+        "'new' for a new cluster; 'existing' to join a running one; 'auto': a member without data asks the others.\n"
+        "      It founds a cluster if all of them run and have no data. Otherwise it waits until it is added.",
+    ),
+    Flag(
+        "peer-tls-upgrade",
+        B,
+        "false",
+        "Turn on TLS between members by one rolling restart: call members whose recorded peer URL has http:// with\n"
+        "      TLS, and without it if that fails. Once all use TLS, record this member's URL with https://.",
+    ),
     Flag(
         "strict-reconfig-check",
         B,

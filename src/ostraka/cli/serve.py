@@ -98,6 +98,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     default = ServerConfig()
     name = text.get("name") or default.name
     peers = _urls(settings, "initial-advertise-peer-urls", default.initial_advertise_peer_urls)
+    state = _one_of(settings, "initial-cluster-state", ("new", "existing", "auto"), "new")
     config = ServerConfig(
         name=name,
         data_dir=Path(text.get("data-dir") or f"{name}.ostraka"),
@@ -109,7 +110,9 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         listen_peer_urls=_urls(settings, "listen-peer-urls", default.listen_peer_urls),
         initial_advertise_peer_urls=peers,
         initial_cluster=_initial_cluster(settings, {name: peers}),
-        existing=_one_of(settings, "initial-cluster-state", ("new", "existing"), "new") == "existing",
+        existing=state == "existing",
+        discovers=state == "auto",
+        peer_tls_upgrade=text.get("peer-tls-upgrade") in TRUE,
         strict_reconfig_check=text.get("strict-reconfig-check", "true") in TRUE,
         token=text.get("initial-cluster-token", default.token),
         consensus=_one_of(settings, "consensus", tuple(ENGINES), default.consensus),

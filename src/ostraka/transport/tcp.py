@@ -31,7 +31,7 @@ from ostraka.transport.network import Channel, Receiver
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
-from ostraka.transport.urls import server_name
+from ostraka.transport.urls import server_name, with_tls
 from ostraka.transport.wire import Hello, Roster
 
 MAX_QUEUED_BYTES = 64 << 20  # Unsent bytes of one connection. Above this limit, frames are dropped.
@@ -82,6 +82,8 @@ class TcpNetwork:
         # True if a member was removed from the cluster permanently.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
         self.tell_roster: TellRoster = lambda tell: tell(None)
+        self.has_data: Callable[[], bool] = lambda: True  # False while this member has taken no part in a cluster.
+        self.upgrades_to_tls = False  # True if members with http:// URLs may have TLS already, or not yet.
         self.members: Mapping[NodeId, str] = {}
         self.receiver: Receiver | None = None
         self.traffic: Final[defaultdict[NodeId, PeerTraffic]] = defaultdict(PeerTraffic)
@@ -100,10 +102,22 @@ class TcpNetwork:
         self.receiver = receiver
         self._starting = self.loop.create_task(self._listen())
 
+    def start_without_data(self) -> None:
+        """Listen before this member has an identity: tell new members that it has no data, and refuse all others."""
+        self.has_data = lambda: False
+        self.start(cast(Receiver, self))  # Without an id of a cluster, no link comes up, so nothing is received.
+
+    def has_only_tls(self) -> bool:
+        """True if all members are connected by TLS."""
+        links = [self._links.get((member, Channel.CONSENSUS)) for member in self.members]
+        return all(link is not None and link.has_tls for link in links)
+
     def connect(self, members: Mapping[NodeId, str], configured: Index = 0) -> None:
         others = {member: url for member, url in members.items() if member != self.hello.member}
         changed = {
-            member for member, url in self.members.items() if member not in others or url not in ("", others[member])
+            member
+            for member, url in self.members.items()
+            if member not in others or (url not in ("", others[member]) and self._upgraded(url) != others[member])
         }
         self.hello = msgspec.structs.replace(self.hello, configured=configured)
         unknown = [link for link in self._links.values() if link.peer not in others]
@@ -171,14 +185,16 @@ class TcpNetwork:
         If the other member has the lower id, it is the one that connects. Then this member connects only after
         `CONNECT_BACK_DELAY` without a connection.
         """
-        wait = MIN_RETRY_DELAY
+        wait, tries_tls = MIN_RETRY_DELAY, False
         while True:
             while member < self.hello.member:
-                await asyncio.sleep(CONNECT_BACK_DELAY)
+                may_lack_tls = self._upgraded(self.members[member]) != self.members[member]  # Then it can't call.
+                await asyncio.sleep(RESTART_RETRY_DELAY if may_lack_tls else CONNECT_BACK_DELAY)
                 if (member, channel) not in self._links:
                     break
+            url, tries_tls = self.members[member], not tries_tls
             try:
-                connection = await self._open_connection(member, channel)
+                connection = await self._open_connection(member, channel, self._upgraded(url) if tries_tls else url)
                 try:
                     await connection.closed
                 finally:
@@ -193,15 +209,18 @@ class TcpNetwork:
             await asyncio.sleep(wait)
             wait = min(2 * wait, MAX_RETRY_DELAY)
 
-    async def _open_connection(self, member: NodeId, channel: Channel) -> _Connection:
-        url = self.members[member]
-        if not uses_tls(url) and self._requires_certificates:
+    async def _open_connection(self, member: NodeId, channel: Channel, url: str) -> _Connection:
+        if not uses_tls(url) and self._requires_certificates and not self.upgrades_to_tls:
             raise ConnectionRefusedError(
                 "its peer URL has no TLS, and this member requires certificates: it has to call this one, by TLS"
             )
         async with asyncio.timeout(PEER_TIMEOUT):
             _, connection = await dial(url, self.credentials, partial(_Connection, self, channel, expected=member))
         return connection
+
+    def _upgraded(self, url: str) -> str:
+        """The URL that a member has after its upgrade to TLS, if there is such an upgrade."""
+        return with_tls(url) if self.upgrades_to_tls else url
 
     @property
     def _requires_certificates(self) -> bool:
@@ -335,6 +354,11 @@ class _Connection(asyncio.Protocol):
             self._refuse(reason)
         elif self.is_caller:
             self._send_hello("")
+
+    @property
+    def has_tls(self) -> bool:
+        """True if this connection uses TLS."""
+        return self._transport is not None and self._transport.get_extra_info("ssl_object") is not None
 
     def connection_lost(self, exc: Exception | None) -> None:
         if isinstance(exc, ssl.SSLError) and not self.established:  # With TLS 1.3, a refusal comes after the handshake.
@@ -487,7 +511,11 @@ class _Connection(asyncio.Protocol):
         reason = wire.find_mismatch(msgspec.structs.replace(hello, cluster=mine.cluster), mine)
         if reason:
             return self._refuse(reason)
-        self.network.tell_roster(self._send_roster)
+        if self.network.has_data():
+            self.network.tell_roster(self._send_roster)
+        else:
+            self._send_hello(wire.NO_DATA)
+            self.close()
         return False
 
     def _send_roster(self, roster: Roster | None) -> None:

@@ -25,6 +25,11 @@ def server_name(url: str) -> str:
     return "localhost" if host.startswith(UNIX) else host
 
 
+def with_tls(url: str) -> str:
+    """The URL with https:// in place of http://."""
+    return "https" + url.removeprefix("http") if url.startswith("http://") else url
+
+
 def reaches(url: str, listening: str) -> bool:
     """False if `url` has another port than the URL at which a server listens, or if only the latter is local."""
     (host, port), (bound, listen_port) = endpoint(url), endpoint(listening)

@@ -20,6 +20,7 @@ OLDEST_VERSION: Final = 1
 VERSION: Final = 1
 MAGIC: Final = "ostraka"
 MAX_FRAME: Final = 256 << 20  # Maximum size of a frame in bytes: more than all uncommitted requests together.
+NO_DATA: Final = "this member has no data yet"  # The refusal of a request for the `Roster`.
 LENGTH_BYTES: Final = 4  # The size of the length before each frame.
 
 
@@ -167,6 +168,8 @@ def find_mismatch(hello: Hello, mine: Hello) -> str:
             f"no common version of the peer protocol: {hello.oldest} to {hello.newest} there, "
             f"{mine.oldest} to {mine.newest} here; upgrade one version at a time"
         )
+    if hello.cluster != mine.cluster and not mine.cluster:
+        return f"{NO_DATA}, and waits to found or join a cluster: see its log"
     if hello.cluster != mine.cluster:
         return (
             f"cluster {hello.cluster:x} there, {mine.cluster:x} here: compare --initial-cluster and "
@@ -175,6 +178,6 @@ def find_mismatch(hello: Hello, mine: Hello) -> str:
     if hello.consensus != mine.consensus:
         alike = "give all members the same --consensus and --phase2-quorum"
         return f"consensus {hello.consensus} there, {mine.consensus} here: {alike}"
-    if hello.member == mine.member:
+    if hello.member == mine.member and hello.channel != NEWCOMER:
         return f"member {hello.member:x} called itself: two members have the same peer URL"
     return ""

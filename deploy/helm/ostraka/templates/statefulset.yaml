@@ -73,6 +73,7 @@ spec:
             - --peer-cert-file=/tls/peer/tls.crt
             - --peer-key-file=/tls/peer/tls.key
             - --peer-trusted-ca-file=/tls/peer/ca.crt
+            - --peer-tls-upgrade=true
             {{- end }}
             {{- range $name, $value := .Values.settings }}
             {{- /* Helm reads numbers as floats, and would write large ones as 4e+09. */}}

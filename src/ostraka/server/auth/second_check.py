@@ -61,7 +61,8 @@ class WaitingStream:
     def begin(self) -> None:
         """Pass the stream to its handler."""
         self._receiver = self._handler(self._call)
-        self._call.resume()
+        if not isinstance(self._receiver, WaitingStream):  # Otherwise the stream waits again.
+            self._call.resume()
 
     def on_message(self, message: bytes) -> None:
         assert self._receiver is not None, "the call is paused until then"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +19,7 @@ from ostraka.consensus.quorum import faulty
 from ostraka.errors import ConfigurationError, Removed, Unavailable, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
 from ostraka.model.signing import domain
+from ostraka.server.connections.sockets import ALL_ADDRESSES
 from ostraka.server.process.adoption import has_etcd_data
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
@@ -26,7 +27,8 @@ from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity, read_identity
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
-from ostraka.transport.tls import Credentials
+from ostraka.transport.tls import Credentials, TlsConfig
+from ostraka.transport.urls import endpoint
 
 if TYPE_CHECKING:
     from ostraka.transport.keys import NodeKey
@@ -48,7 +50,12 @@ class JoinInfo(msgspec.Struct, frozen=True):
 
 def must_join(config: ServerConfig) -> bool:
     """True if this process is a new member of a running cluster."""
-    return config.existing and not (config.data_dir / "identity").exists() and not has_etcd_data(config.data_dir)
+    return config.existing and is_new(config)
+
+
+def is_new(config: ServerConfig) -> bool:
+    """True if the data directory has no data."""
+    return not (config.data_dir / "identity").exists() and not has_etcd_data(config.data_dir)
 
 
 async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
@@ -56,40 +63,66 @@ async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
 
     Where members may lie, f + 1 of them must sign the same answer. Raises Unavailable, ConfigurationError.
     """
-    urls = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
-    if not urls:
+    inquiry = Inquiry(config, hello, Credentials(config.peer_tls))
+    if not inquiry.urls:
         raise ConfigurationError(
             "--initial-cluster-state is existing, and --initial-cluster names nobody but this member: name the "
             "members of the cluster that it joins"
         )
-    keys = _keys_of_others(config)
-    credentials = Credentials(config.peer_tls)
-    said: dict[JoinInfo, set[str]] = {}  # Each answer, with the members that signed it.
-    failures: dict[str, str] = {}
     try:
         async with asyncio.timeout(JOIN_TIMEOUT):
-            while True:
-                for url in urls:
-                    try:
-                        answer, roster = await ask_roster(url, hello, credentials)
-                        joined = JoinInfo(answer.cluster, roster.members, roster.first)
-                        if not keys:
-                            return joined
-                        said.setdefault(joined, set()).update(_signers(answer.cluster, roster, keys))
-                        if len(said[joined]) > faulty(len(keys)):
-                            return joined
-                        failures[url] = "too few others say the same"
-                    except OSError as error:
-                        if failures.get(url) != (failure := str(error) or "no answer"):
-                            failures[url] = failure
-                            log.warning("%s: the request for the list of members failed: %s", url, failure)
+            while (joined := await inquiry.ask()) is None:
                 await asyncio.sleep(JOIN_RETRY_INTERVAL)
+            return joined
     except TimeoutError:
-        told = "; ".join(f"{url}: {failure}" for url, failure in failures.items())
+        told = "; ".join(f"{url}: {failure}" for url, failure in inquiry.failures.items())
         raise Unavailable(
             f"no member of the cluster sent the list of members within {JOIN_TIMEOUT:.0f} s ({told}): check "
             "--initial-cluster, and that a majority of the members runs"
         ) from None
+
+
+class Inquiry:
+    """The requests of a member without data for the list of members."""
+
+    def __init__(self, config: ServerConfig, hello: wire.Hello, credentials: Credentials) -> None:
+        self.urls: Final = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
+        self.failures: Final[dict[str, str]] = {}  # The reason why the last request to each URL has failed.
+        self._hello: Final = hello
+        self._credentials: Final = credentials
+        self._keys: Final = _keys_of_others(config)
+        self._signed: Final[dict[JoinInfo, set[str]]] = {}  # Each answer, with the members that signed it.
+
+    async def ask(self) -> JoinInfo | None:
+        """Ask each other member once. Returns the first answer that can be trusted; None if there is none."""
+        for url in self.urls:
+            try:
+                answer, roster = await ask_roster(url, self._hello, self._credentials)
+            except OSError as error:
+                if self.failures.get(url) != (failure := str(error) or "no answer") and failure != wire.NO_DATA:
+                    log.warning("%s: the request for the list of members failed: %s", url, failure)
+                self.failures[url] = failure
+                continue
+            joined = JoinInfo(answer.cluster, roster.members, roster.first)
+            if not self._keys:
+                return joined
+            signers = self._signed.setdefault(joined, set())
+            signers.update(_signers(answer.cluster, roster, self._keys))
+            if len(signers) > faulty(len(self._keys)):
+                return joined
+            self.failures[url] = "too few others say the same"
+        return None
+
+
+def load_credentials(config: ServerConfig, tls: TlsConfig, urls: Sequence[str]) -> Credentials:
+    """Load the certificates of a port with these URLs. With --auto-tls, they are generated."""
+    if tls.auto:
+        from ostraka.transport.self_signed import with_generated_certificate  # Few members need its library.
+
+        directory = config.data_dir / "fixtures" / ("peer" if tls.is_peer else "client")
+        hosts = {endpoint(url)[0] for url in urls if url.startswith("https://")}
+        tls = with_generated_certificate(tls, directory, hosts.difference(ALL_ADDRESSES))
+    return Credentials(tls)
 
 
 def _keys_of_others(config: ServerConfig) -> Mapping[str, bytes]:
@@ -154,7 +187,7 @@ def load_or_create_identity(
             )
         return found, birth
     disk_id = dice.getrandbits(63) + 1
-    if not config.existing:
+    if joined is None and not config.existing:
         ids = config.member_ids()
         peers = {ids[name]: urls for name, urls in config.initial_cluster.items()}
         identity = Identity(config.cluster_id, config.member_id, disk_id)

@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     ReadStatus,
     Registration,
     Reply,
+    UpdateMember,
     decode_reply,
     encode,
 )
@@ -47,6 +48,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.probation import Probation
 from ostraka.storage.birth_record import Birth
+from ostraka.transport.urls import with_tls
 
 log = logging.getLogger("ostraka.server")
 
@@ -181,7 +183,10 @@ class MemberLifecycle:
         self.host: Final = host
         self.group: Final = group
         self.on_registered: Final = on_registered
+        # Returns True once this member's recorded http:// URLs may be replaced by its advertised https:// URLs.
+        self.has_only_tls: Callable[[], bool] = lambda: False
         self._birth: Final = birth
+        self._peer_urls: Final = info.peer_urls
         self._announcement: Final = encode(Publish(info, host.identity.disk))
         self._is_registered = False  # True once the registration was accepted or refused.
         self._settings: Final = settings
@@ -259,12 +264,19 @@ class MemberLifecycle:
             self._propose(encode(RaiseRevision(revision_by_clock())), lambda reply: self._look())
         elif not self._is_registered:
             self._propose(self._announcement, self._registration_answered)
+        elif self._may_record_tls(view):
+            self._propose(encode(UpdateMember(self.host.identity.member, self._peer_urls)), lambda reply: None)
         elif self.group.certified:
             return  # Operators promote members where some may lie.
         elif view.versions.get(self.host.identity.member, 1) != self._version:
             self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._version_answered)
         elif self.group.role == "leader" and not self._raise_cluster_version(view):
             self._promote(view)
+
+    def _may_record_tls(self, view: MembershipView) -> bool:
+        place = view.addresses.get(self.host.identity.member)
+        recorded, advertised = set(() if place is None else place.peer_urls), set(self._peer_urls)
+        return recorded != advertised and set(map(with_tls, recorded)) == advertised and self.has_only_tls()
 
     def _propose(self, command: bytes, executed: Callable[[Reply], None]) -> None:
         def answer(reply: bytes | None, error: OstrakaError | None) -> None:

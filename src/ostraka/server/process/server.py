@@ -89,7 +89,7 @@ from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
 from ostraka.transport.network import Network
 from ostraka.transport.tcp import TcpNetwork
-from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
+from ostraka.transport.tls import Credentials, uses_tls
 from ostraka.transport.urls import endpoint
 
 if TYPE_CHECKING:
@@ -187,10 +187,10 @@ class Server:
         self._scale = min(map(disk_space.volume_scale, config.directories))
         if not self._tls_sockets.isdisjoint([*self._client_sockets, *self._keyspace_sockets, *self._metrics_sockets]):
             keyspace_urls = [url for urls in config.listen_keyspace_urls.values() for url in urls]
-            self._client_credentials = self._credentials(
-                config.client_tls, (*config.listen_client_urls, *config.advertise_client_urls, *keyspace_urls)
+            self._client_credentials = bootstrap.load_credentials(
+                config, config.client_tls, (*config.listen_client_urls, *config.advertise_client_urls, *keyspace_urls)
             )
-        credentials = self._credentials(config.peer_tls, config.initial_advertise_peer_urls)
+        credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
         identity, birth = bootstrap.load_or_create_identity(config, disk, self._dice, self._joined, keys)
         self._addresses = bootstrap.initial_addresses(birth)
         require_known_format(disk)  # Check all formats before the table is opened, since that writes.
@@ -199,7 +199,7 @@ class Server:
         self._closers.append(store.close)
         network = TcpNetwork(loop, hello_of(config, *identity), peers, self._admit, self.clock.call_last, credentials)
         network.with_tls, network.also_plain = self._tls_sockets, self._plain_sockets
-        network.tell_roster = self._tell_roster
+        network.tell_roster, network.upgrades_to_tls = self._tell_roster, config.peer_tls_upgrade
         self._closers.append(network.close)
         self.host = self._make_host(identity, disk, store, network, key)
         consensus = ENGINES[config.consensus]
@@ -215,20 +215,13 @@ class Server:
         self.lifecycle = MemberLifecycle(
             self.host, self.group, birth, info, config.settings, on_registered=self._announced
         )
+        if config.peer_tls_upgrade:
+            self.lifecycle.has_only_tls = network.has_only_tls
+        network.has_data = lambda: self.host.probation is None
         network.was_removed = partial(was_removed, self.host, self.group)
         if network.was_removed(identity.member):
             raise self._removed()
         self._make_services(Traffic(network.traffic, network.round_trip_times))
-
-    def _credentials(self, config: TlsConfig, urls: Sequence[str]) -> Credentials:
-        """Load the certificates of a port with these URLs. With --auto-tls, they are generated."""
-        if config.auto:
-            from ostraka.transport.self_signed import with_generated_certificate  # Few members need its library.
-
-            directory = self.config.data_dir / "fixtures" / ("peer" if config.is_peer else "client")
-            hosts = {endpoint(url)[0] for url in urls if url.startswith("https://")}
-            config = with_generated_certificate(config, directory, hosts.difference(ALL_ADDRESSES))
-        return Credentials(config)
 
     def _open_disks(self) -> Disk:
         """Open the data directory, and the separate directory of the log if there is one."""
@@ -627,9 +620,14 @@ def serve(config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDas
 
 async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> int:
     loop = asyncio.get_running_loop()
+    finding = loop.create_task(_find_cluster(config))
+    for number in (signal.SIGTERM, signal.SIGINT):  # The first process of a container ignores signals without handlers.
+        loop.add_signal_handler(number, _cancel_or_repeat, finding, number)
     try:
-        joined = await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
+        joined = await finding
         server = Server(loop, config, joined, make_dashboard)
+    except asyncio.CancelledError:
+        return 0
     except (OstrakaError, OSError) as error:
         advice = full_disk_advice(str(error), config.data_dir)
         log.critical("can't start: %s%s", error, advice or permission_advice(error, config))
@@ -658,6 +656,21 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
         return RESTART_AFTER_FULL_DISK if full_disk_advice(reason, config.data_dir) else 1
     log.info("stopped")
     return 0
+
+
+def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
+    """End the search for the cluster. If it has just ended, repeat the signal for the server's own handler."""
+    if not finding.cancel():
+        signal.raise_signal(number)
+
+
+async def _find_cluster(config: ServerConfig) -> bootstrap.JoinInfo | None:
+    """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
+    if config.discovers and bootstrap.is_new(config):
+        from ostraka.server.process.discovery import discover  # Only the first start needs it.
+
+        return await discover(config, hello_of(config))
+    return await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
 
 
 def full_disk_advice(reason: str, data_dir: Path) -> str:

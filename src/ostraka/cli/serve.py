@@ -90,11 +90,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     """Turn settings into a checked configuration, and add to the warnings. Raises ConfigurationError."""
     _check_support(settings, warnings)
     text = {name: setting.text for name, setting in settings.items()}
-    if "listen-client-urls" in text and "advertise-client-urls" not in text:
-        raise ConfigurationError(
-            "--advertise-client-urls is required when --listen-client-urls is set explicitly: "
-            "give the URLs by which clients reach this member"
-        )
+    _require_advertised_urls(text)
     default = ServerConfig()
     name = text.get("name") or default.name
     peers = _urls(settings, "initial-advertise-peer-urls", default.initial_advertise_peer_urls)
@@ -149,6 +145,14 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     check(config)
     _add_warnings(config, text, warnings)
     return config
+
+
+def _require_advertised_urls(text: Mapping[str, str]) -> None:
+    if "listen-client-urls" in text and "advertise-client-urls" not in text:
+        raise ConfigurationError(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly: "
+            "give the URLs by which clients reach this member"
+        )
 
 
 def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[str]) -> None:

@@ -97,11 +97,19 @@ class AsyncBucket:
         return await self._in_session(request, lambda: self._calls.unary(GET, request, timeout, writes=False))
 
     async def change(
-        self, /, key: bytes, operation: Any, context: bytes, timeout: float | None = None, **fields: Any
+        self,
+        key: bytes,
+        operation: Any,
+        context: bytes,
+        timeout: float | None = None,
+        *,
+        observed: bytes = b"",
+        restores: bool = False,
+        omit_value: bool = False,
     ) -> Any:
         """The `BucketChangeResponse` for a change of a key. It is executed once, even if it is sent several times.
 
-        `fields`: further fields of the `BucketChangeRequest`.
+        The arguments but `timeout` are fields of the `BucketChangeRequest`.
         """
         request = etcd.BucketChangeRequest(
             bucket=self.name,
@@ -111,7 +119,9 @@ class AsyncBucket:
             write=self.quorums.write,
             durable_write=self.quorums.durable_write,
             request=secrets.token_bytes(16),
-            **fields,
+            observed=observed,
+            restores=restores,
+            omit_value=omit_value,
         )
         return await self._in_session(request, lambda: self._change(request, timeout))
 

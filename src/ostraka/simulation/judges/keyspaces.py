@@ -217,10 +217,10 @@ class KeyspaceJudge:
             if history.name == keyspace and history.opened < called:
                 history.gone = min(history.gone, self._world.now)
 
-    def is_complete(self, numbers: Iterable[int]) -> bool:
-        """True if these keyspaces have written the versions of all their transactions."""
-        histories = [self._histories.get(number) for number in numbers]
-        return all(each is not None and set(each.locked_since.values()) == {NEVER} for each in histories)
+    def is_complete(self) -> bool:
+        """True if the last keyspace of each name has written the versions of all its transactions."""
+        last = {history.name: history for _, history in sorted(self._histories.items())}
+        return all(since == NEVER for history in last.values() for since in history.locked_since.values())
 
     def verdict(self) -> None:
         """Check that each answer agrees with the versions of its keyspace, and with the order of the calls."""

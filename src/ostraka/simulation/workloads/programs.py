@@ -219,7 +219,9 @@ class Programs:
             for node in list(self.world.nodes) if self.world.faults_ended else ():
                 async with AsyncClient([f"n{node}:2379"], timeout=0.5) as client:
                     try:
-                        await client.get("probe", consistency="linearizable")  # Learners answer it, too.
+                        await client.get(
+                            "probe", consistency="bounded", max_staleness=0.5
+                        )  # Learners serve this level.
                         self.served[node] = self.served.get(node, 0) + 1
                     except OstrakaError:
                         continue

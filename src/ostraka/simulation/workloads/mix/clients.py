@@ -59,9 +59,7 @@ class Mix(Programs):
         self.client_faults = tuple(each for each in CLIENT_FAULTS if roll(dice, 2))
         processes = 2 + roll(dice, 3)
         self.processes = min(processes, world.scenario.clients or processes)
-        self._pause: Final = processes * pick(
-            dice, (25, 50, 80)
-        )  # Maximum milliseconds between two calls of a program.
+        self._pause: Final = processes * pick(dice, (25, 50, 80))  # Maximum milliseconds between a program's calls.
 
     # Before the faults.
 
@@ -100,7 +98,8 @@ class Mix(Programs):
                 while not self.world.faults_ended or tasks:
                     await asyncio.sleep(roll(self.dice, self._pause) / 1000)
                     idle += [each.result() for each in tasks if each.done()]
-                    del idle[: roll(self.dice, 4) == 0]  # Callers come and go, with their sessions and their members.
+                    if roll(self.dice, 4) == 0:
+                        del idle[:1]  # Callers come and go, with their sessions and their members.
                     tasks = [each for each in tasks if not each.done()]
                     if self._is_calling and not self.world.faults_ended:
                         node = 0 if roll(self.dice, 3) else pick(self.dice, self.world.nodes)
@@ -137,15 +136,11 @@ class Mix(Programs):
     def check(self) -> None:
         """Check that all features serve their clients again, and that all answers were right."""
         world = self.world
-        keyspaces = world.members[world.nodes[0]].keyspaces
-        assert keyspaces is not None, "all nodes are running"
-        present = {each.name: each.number for each in keyspaces.known()}
         for keyspace in self._keyspaces:
-            if keyspace.name == DEFAULT or keyspace.name in present:
-                self._insist(keyspace.watch_all, "watches have all events")
-                for node in sorted({*world.member_churn.members.voters} - world.traitors):
-                    self._insist(keyspace.read_all, "nodes have answered a read", node)
-        world.wait_until(lambda: self._judge.is_complete(present.values()), "transactions have ended")
+            self._insist(keyspace.watch_all, "watches have all events")
+            for node in sorted({*world.member_churn.members.voters} - world.traitors):
+                self._insist(keyspace.read_all, "nodes have answered a read", node)
+        world.wait_until(self._judge.is_complete, "transactions have ended")
         self._judge.verdict()
         if self._buckets is not None:
             self._buckets.wait_until_equal()

@@ -23,7 +23,7 @@ from ostraka.client import (
     Txn,
 )
 from ostraka.client.kv import AsyncKV
-from ostraka.errors import EventsLost, NotExecuted, OstrakaError
+from ostraka.errors import EventsLost, NotExecuted, OstrakaError, Refused
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.judges.keyspaces import (
     PREFIX,
@@ -265,6 +265,11 @@ class ShardedCalls(KeyspaceCalls):
                 async with client.transaction() as transaction:
                     await run(transaction)
                 call.revision = transaction.revision
+
+    async def watch_all(self, caller: Caller) -> None:
+        with suppress(Refused):  # Usually it exists.
+            await self.create(caller)
+        await super().watch_all(caller)
 
     # The operator.
 

@@ -222,7 +222,7 @@ class PendingRequests:
         if tokens:
             self.effects.append(Lost(tokens))
 
-    def follow(self, leader: NodeId, now: Instant) -> None:
+    def follow(self, leader: NodeId, now: Instant = 0) -> None:
         """Switch to another leader, or to none (0).
 
         The outcome of requests that were given to the previous leader is unknown, unless it has transferred its

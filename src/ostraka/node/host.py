@@ -46,7 +46,7 @@ from ostraka.storage.hard_state import HardStates, Kept
 from ostraka.storage.identity import REJOIN_ADVICE, Identity, read_identity
 from ostraka.storage.rocks import Compacted
 from ostraka.storage.table import Store
-from ostraka.storage.wal import Replay, Wal
+from ostraka.storage.wal import Replay, Wal, has_all_records
 from ostraka.transport import wire
 from ostraka.transport.network import Network
 
@@ -118,7 +118,6 @@ class Host:
         self._can_recover: Final[dict[GroupId, bool]] = {}  # True if the group's engine can recover a damaged log.
         self.wal, self._replay = self._open_log(disk, identity)
         self.identity: Final = self.wal.identity
-        self._hard_states.belong(self.identity)
         self.own_log: Final = OwnLog(abs(clock.now()) + 1, self._hard_states.saved_generation, self.wal.durable)
         self._witness: Final = Witness()
         self._scheduled: dict[GroupId, Driver] = {}
@@ -381,7 +380,7 @@ class Host:
         """Open the log, or start a new one if it is damaged and can be recovered from the other members."""
         size = self.upkeep.segment_size
         try:
-            return Wal.open(disk, identity, self._hard_state_records, size)
+            wal, replay = Wal.open(disk, identity, self._hard_state_records, size)
         except Corruption as damage:
             found = read_identity(disk)
             if found is None:
@@ -402,6 +401,27 @@ class Host:
             copy.keep_generation(None if copy.generation is None else copy.generation + 1)
             copy.flush()
             return Wal.renew(disk, self._hard_state_records, size, again), {}
+        self._hard_states.belong(wal.identity)
+        self._detect_lost_states(disk, wal.identity.member, replay)
+        return wal, replay
+
+    def _detect_lost_states(self, disk: Disk, own_id: NodeId, replay: Replay) -> None:
+        """After the loss of the table, let the groups recover whose entries were all deleted from the log.
+
+        Other groups see the gap before their first entry by themselves. These would take their logs for new ones.
+        """
+        copy = self._hard_states
+        empty = [each for each in copy.groups if not any(mark for _, mark in replay.get(each, ()))]
+        if not empty or members_stored(self.store, DEFAULT_GROUP, self._descriptor(DEFAULT_GROUP)) is not None:
+            return
+        if not copy.generation and has_all_records(disk):
+            return  # These groups never had an entry.
+        damage = MissingEntries("the table is lost, and the log has none of its entries")
+        for group_id in empty:
+            kept = copy.groups[group_id]
+            if kept.can_recover_log and not kept.log_damage:
+                self._require_other_quorum(group_id, own_id, damage)
+                copy.keep(group_id, msgspec.structs.replace(kept, log_damage=str(damage)))
 
     def _require_other_quorum(self, group_id: GroupId, own_id: NodeId, damage: Corruption) -> None:
         """Raise Corruption unless the other members are a quorum, which can elect a leader to recover from."""

@@ -202,7 +202,9 @@ class KeyspaceCalls:
                     return
         except EventsLost as lost:
             self._world.counts["a watch that was compacted"] += 1
-            if record.request.start:
+            # The client does not resume from bookmarks that it has requested, so it may lose revisions before them.
+            is_bookmarked = any(not each.events and each.revision >= lost.last for each in record.responses)
+            if record.request.start and not is_bookmarked:
                 record.responses.append(watch.Response(0, canceled=True, compact_revision=lost.last + 1))
         except OstrakaError as error:
             self._world.counts[f"a watch that ended: {type(error).__name__}"] += 1

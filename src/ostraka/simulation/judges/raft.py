@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.consensus.raft import leader_lease
 from ostraka.consensus.raft.invariants import CommittedIsDurable, Invariants
@@ -10,11 +10,19 @@ from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import ReadAnswer
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
-from ostraka.model.ids import NodeId, Position
+from ostraka.model.ids import Index, NodeId, Position
 from ostraka.simulation.judges.persistence_check import PersistenceCheck
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
+
+
+class _Rollback(NamedTuple):
+    """The moment at which a follower's disk went back to an older copy."""
+
+    leader: Leader
+    acknowledged: Index  # The follower's last entry, as far as the leader knew.
+    last: Index  # The leader's last entry.
 
 
 class RaftJudge:
@@ -23,6 +31,7 @@ class RaftJudge:
     def __init__(self, world: World) -> None:
         self._world: Final = world
         self._last: Final[dict[NodeId, Position]] = {}  # The last log position of each running process.
+        self._rollbacks: Final[dict[NodeId, _Rollback]] = {}  # Those that their members have not noticed yet.
         self._persistence: Final = PersistenceCheck()
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all
@@ -30,6 +39,8 @@ class RaftJudge:
     def began(self, node: NodeId, replica: Any) -> None:
         assert isinstance(replica, Replica)
         self._last[node] = replica.log.last
+        if node in self._rollbacks and replica.log.last.index >= self._rollbacks[node].acknowledged:
+            del self._rollbacks[node]  # The leader knows of no loss.
         self._persistence.began(node, replica)
         self._invariants.observe(replica)
 
@@ -37,6 +48,10 @@ class RaftJudge:
         self._last.pop(node, None)
 
     def forget_promises(self, node: NodeId) -> None:
+        self._rollbacks.pop(node, None)
+        for other in map(self._replica, self._world.nodes):
+            if other is not None and isinstance(other.role, Leader) and node in other.role.progress:
+                self._rollbacks[node] = _Rollback(other.role, other.role.progress[node].match, other.log.last.index)
         self._persistence.forget(node)
         for invariant in self.invariants:
             if isinstance(invariant, CommittedIsDurable):
@@ -49,7 +64,8 @@ class RaftJudge:
         return message
 
     def state(self, replica: Any) -> tuple[Any, ...]:
-        return (replica.role, replica.term, replica.commit, replica.delivered, replica.saved, replica.log.last)
+        progress = replica.commit, replica.delivered, replica.saved, replica.log.last
+        return (replica.role, replica.term, *progress, replica.recovery is None)
 
     def after_turn(self, node: NodeId, replica: Any) -> None:
         assert isinstance(replica, Replica)
@@ -57,6 +73,16 @@ class RaftJudge:
         self._persistence.after_turn(node, replica)
         self._invariants.observe(replica)
         self._check_leases(node, replica)
+        self._check_rollback(node, replica)
+
+    def _check_rollback(self, node: NodeId, replica: Replica) -> None:
+        """Check that a leader counts no acknowledgement of a follower with an older disk, until it has told it."""
+        if replica.recovery is not None:
+            self._rollbacks.pop(node, None)
+        for follower, (leader, acknowledged, last) in self._rollbacks.items():
+            assert leader.progress[follower].match <= last, (
+                f"n{follower} has lost entry {acknowledged}, and its leader counts it again without a recovery"
+            )
 
     def _check_leases(self, node: NodeId, replica: Replica) -> None:
         """Check that no leader commits while an earlier leader may still read under its lease. (LeaseGuard)"""

@@ -1,0 +1,37 @@
+"""Tests of all features together, through the Python client. `OSTRAKA_SEEDS` sets the number of seeds.
+
+`make mutants` shows that this workload finds bugs: see the entries with `workload = "mix"`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+
+import pytest
+
+from ostraka.consensus.engines import ENGINES
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.tools.trace import Digest
+
+SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
+MUST_SEE = ("put: ok", "transaction: ok", "move: ok", "compact: ok", "an event received", "bucket remove: ok")
+
+
+@pytest.mark.parametrize(("engine", "seeds"), [("raft", SEEDS), ("multipaxos", SEEDS // 2), ("pbft", SEEDS // 7)])
+def test_all_features_keep_their_promises_together(engine, seeds):
+    counts = Counter()
+    for seed in range(seeds):
+        world = World(seed, consensus=ENGINES[engine], workload="mix")
+        world.run()
+        counts += world.counts
+    assert all(counts[what] for what in (MUST_SEE if engine == "raft" else ["put: ok"])), counts
+
+
+def test_a_seed_repeats_its_run_with_and_without_a_trace():
+    digests = Digest(), Digest()
+    worlds = [World(4, workload="mix", calls=100, faults=[], sink=sink) for sink in (*digests, None)]
+    for world in worlds:
+        world.run()
+    assert str(digests[0]) == str(digests[1])
+    assert (worlds[0].events, worlds[0].counts) == (worlds[2].events, worlds[2].counts)

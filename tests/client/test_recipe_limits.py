@@ -12,8 +12,9 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, locks
 from ostraka.client.kv import TXN
 from ostraka.client.lease import KEEP_ALIVE, REVOKE
-from ostraka.errors import Lost, NotExecuted, OutcomeUnknown, Overloaded, TooLarge, Unavailable
+from ostraka.errors import LeaseExists, Lost, NotExecuted, OutcomeUnknown, Overloaded, TooLarge, Unavailable
 from ostraka.recipes import (
+    AsyncBarrier,
     AsyncConfiguration,
     AsyncCounter,
     AsyncDoubleBarrier,
@@ -26,6 +27,7 @@ from ostraka.recipes import (
     queue,
     registry,
 )
+from ostraka.recipes.blocking import in_thread
 from ostraka.recipes.saga import Saga
 
 from .test_recipes import keys, until
@@ -294,3 +296,123 @@ async def test_a_counter_that_can_not_read_its_history_does_not_know_the_outcome
         client.commit = lose_reply
         with pytest.raises(OutcomeUnknown, match="may have been changed"):
             await AsyncCounter(client, "n").add()
+
+
+def delay_first_attempt(client, wanted):
+    """Keep back the first transaction that `wanted` accepts, as a slow network does. Returns a list that gets it."""
+    unary, late = client._calls.unary, []
+
+    async def call(path, request, *arguments, **options):
+        if path == TXN and not late and wanted(request):
+            late.append(request)
+            if not options.get("repeatable"):
+                raise OutcomeUnknown("no answer in time")
+        return await unary(path, request, *arguments, **options)
+
+    client._calls.unary = call
+    return late
+
+
+def puts(value=None, key=None):
+    return lambda txn: any(each.request_put.value == value or each.request_put.key == key for each in txn.success)
+
+
+@pytest.mark.parametrize("is_held_again", [False, True])
+async def test_a_late_attempt_does_not_keep_a_released_lock_with_a_shared_lease(endpoint, is_held_again):
+    async with AsyncClient([endpoint]) as client, client.lease(60) as lease:
+        late = delay_first_attempt(client, bool)
+        async with client.lock("lock", lease=lease):
+            pass
+        if is_held_again:
+            async with client.lock("lock", lease=lease) as again:
+                await client.call(TXN, late[0])
+                assert (await client.get(again.key)).create_revision == again.token
+        assert (await client.call(TXN, late[0])).succeeded
+        async with AsyncLock(client, "lock", timeout=5):
+            pass
+
+
+async def test_a_late_proclamation_does_not_undo_the_next_one(endpoint):
+    async with AsyncClient([endpoint]) as client, client.election("e").campaign("0") as leadership:
+        late = delay_first_attempt(client, puts(b"1"))
+        await leadership.proclaim("1")
+        await leadership.proclaim("2")
+        await client.call(TXN, late[0])
+        assert (await client.get(leadership.key)).value == b"2"
+        await asyncio.gather(leadership.proclaim("3"), leadership.proclaim("4"))
+        await leadership.proclaim("5")
+        assert (await client.get(leadership.key)).value == b"5"
+
+
+async def test_a_late_attempt_does_not_begin_the_next_round_of_a_double_barrier(endpoint):
+    async with AsyncClient([endpoint]) as client:
+        late = delay_first_attempt(client, puts(key=b"round/ready"))
+        async with AsyncDoubleBarrier(client, "round", 1):
+            pass
+        assert not (await client.call(TXN, late[0])).succeeded
+
+
+async def test_a_lease_whose_grant_was_repeated_is_not_called_not_executed(endpoint):
+    async with AsyncClient([endpoint]) as client:
+        unary = client._calls.unary
+
+        async def lose_first_reply(path, request, *arguments, **options):
+            await unary(path, request)
+            client._calls.unary = unary
+            try:
+                await unary(path, request)
+            except LeaseExists as error:
+                Outage(client, -1)
+                raise error from OutcomeUnknown("the reply is lost")
+
+        client._calls.unary = lose_first_reply
+        with pytest.raises(OutcomeUnknown, match="the lease was granted"):
+            await client.lease(1).__aenter__()
+
+
+async def test_a_closed_barrier_is_not_called_not_executed(endpoint):
+    async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
+        unary = client._calls.unary
+
+        async def close_client_after(*arguments, **options):
+            reply = await unary(*arguments, **options)
+            await client.close()
+            return reply
+
+        client._calls.unary = close_client_after
+        with pytest.raises(OutcomeUnknown, match="is closed"):
+            await AsyncBarrier(client, "gate").close()
+        assert await other.get("gate")
+
+
+@pytest.mark.parametrize("is_done", [False, True])
+async def test_an_item_of_a_full_database_is_lost_when_another_worker_finishes_or_reserves_it(endpoint, is_done):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs, AsyncQueue(client, "jobs") as new:
+        await jobs.put("a")
+        async with full(client):
+            mine = await taken(jobs)
+            if is_done:
+                await (await taken(new)).done()
+        if not is_done:
+            await taken(new)
+        assert await mine.lost.wait(5)
+
+
+@pytest.mark.parametrize("amount", [1.5, 2.0, "1"])
+async def test_a_counter_refuses_what_it_could_not_read_again(endpoint, amount):
+    async with AsyncClient([endpoint]) as client:
+        with pytest.raises(TypeError):
+            await AsyncCounter(client, "n").add(amount)
+        assert not await keys(client, "n")
+
+
+@pytest.mark.parametrize("error", [SystemExit, StopIteration])
+async def test_a_configuration_goes_on_after_any_exception_of_a_callback_in_a_thread(endpoint, error, caplog):
+    def fail(change):
+        raise error
+
+    async with AsyncClient([endpoint]) as client, AsyncConfiguration(client, "app/", in_thread(fail)) as settings:
+        for value in "12":
+            await client.put("app/level", value)
+        await until(lambda: settings.get("level") == "2")
+        assert error.__name__ in caplog.text

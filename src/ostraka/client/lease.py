@@ -109,6 +109,7 @@ class AsyncLease:
         self.lost = AsyncLoss()
         # Locks of the same name have the same key with this lease. For each key: its users, of which the first has it.
         self._key_users: Final[dict[bytes, list[asyncio.Event]]] = {}
+        self._doubtful_keys: Final[set[bytes]] = set()  # Keys of locks that a late request may add again.
         self._calls: Final = calls
         self._renewed = 0.0  # The time when the last successful renewal was sent, by `clock`.
         self._renewing: asyncio.Task[None] | None = None

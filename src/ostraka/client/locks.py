@@ -28,8 +28,8 @@ from ostraka.client import results
 from ostraka.client.calls import Calls
 from ostraka.client.kv import RANGE, TXN
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss
-from ostraka.client.operations import CreateRevision, Delete, Get, Key, Put, Txn, as_bytes
-from ostraka.client.outcomes import is_about_one_attempt, is_retryable, is_temporary
+from ostraka.client.operations import CreateRevision, Delete, Get, Key, ModRevision, Put, Txn, as_bytes
+from ostraka.client.outcomes import after_effect, is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.results import KeyValue, Order, RangeResult, SortBy, TxnResult
 from ostraka.client.watch import AsyncWatch, Event, _mark_retrieved, create_request
 from ostraka.errors import EventsLost, Interrupted, NotExecuted, NotOwner, OstrakaError, OutcomeUnknown
@@ -114,6 +114,7 @@ class AsyncQueuedKey:
         self._shared_lease: Final = lease
         self._lease: AsyncLease | None = None
         self._value = as_bytes(value)
+        self._changed_at = 0  # The revision of the key's last known change.
         self._turn: asyncio.Event | None = None  # With a shared lease: set when no other lock has the same key.
         self._enqueuing: asyncio.Task[None] | None = None
         self._loss_watch: asyncio.Task[None] | None = None
@@ -165,14 +166,25 @@ class AsyncQueuedKey:
     async def _enqueue(self) -> None:
         """Add the key to the queue, unless an earlier attempt has done it."""
         assert self._lease is not None, "the lease was granted before"
-        put = Put(self.key, self._value, self._lease.id)
+        lease, key = self._lease, self.key
         # Safe to repeat: the key has the id of the lease, so no other client uses it.
-        done = await self._commit(Txn().when(CreateRevision(self.key) == 0).then(put).otherwise(Get(self.key)))
+        txn = Txn().when(CreateRevision(key) == 0).then(Put(key, self._value, lease.id)).otherwise(Get(key))
+        is_shared, is_doubtful = self._shared_lease is not None, False
+        try:
+            reply, is_doubtful = await self._attempts(TXN, txn.message(), repeatable=not is_shared)
+        except OutcomeUnknown:
+            is_doubtful = True
+            raise
+        finally:
+            if is_shared and is_doubtful and key not in lease._doubtful_keys and self._calls.open:
+                lease._doubtful_keys.add(key)
+                self._calls.in_background(self._delete_late_keys(lease, key))
+        done = results.txn_result(reply)
         if done.succeeded:
-            self.token = done.revision
+            self.token = self._changed_at = done.revision
             return
         (found,) = _range(done, 0).kvs
-        self.token = found.create_revision
+        self.token, self._changed_at = found.create_revision, found.mod_revision
         if found.value != self._value:
             await self._proclaim(self._value)
 
@@ -250,30 +262,75 @@ class AsyncQueuedKey:
         self.token = 0
 
     async def _delete_shared_key(self, lease: AsyncLease, key: bytes, enqueuing: asyncio.Task[None]) -> None:
-        """Delete a key whose lease lives on. It blocks all others, so this is repeated as long as the lease lives."""
         with contextlib.suppress(OstrakaError):
             await enqueuing  # Otherwise the key could be added after its deletion.
         token, self.token = self.token, 0
+        await self._delete_surely(lease, key, token)
+
+    async def _delete_surely(self, lease: AsyncLease, key: bytes, token: int) -> int:
+        """Delete a key whose lease lives on. It blocks all others, so this is repeated as long as the lease lives.
+
+        `token`: its create revision; 0: unknown. Returns a revision without the key, or 0 after a failure.
+        """
         while True:
             try:
-                token = token or sum(pair.create_revision for pair in (await self._read(Get(key))).kvs)
-                await self._commit(Txn().when(CreateRevision(key) == token).then(Delete(key)))
-                return
+                if not token:
+                    found = await self._read(Get(key))
+                    if not found.kvs:
+                        return found.revision
+                    token = found.kvs[0].create_revision
+                if (done := await self._commit(Txn().when(CreateRevision(key) == token).then(Delete(key)))).succeeded:
+                    return done.revision
+                token = 0  # A late request may have added the key again.
             except OstrakaError as error:
                 if not is_temporary(error) or lease.lost.is_set() or self._calls.endpoints.closed:
-                    return
-            await asyncio.sleep(RETRY_PAUSE)
+                    return 0
+                await asyncio.sleep(RETRY_PAUSE)
+
+    async def _delete_late_keys(self, lease: AsyncLease, key: bytes) -> None:
+        """While a shared lease lives, delete this key whenever it exists without a user.
+
+        An unanswered attempt to add it may arrive after the release. The cluster can't refuse that attempt: the keys
+        are the same as before the first one, and a marker under the lock's name would look like a waiter to Go.
+        """
+        while not lease.lost.is_set():
+            turn = lease._queue_for(key)
+            try:
+                await turn.wait()
+                revision = await self._delete_surely(lease, key, 0)
+            finally:
+                lease._pass_on(key, turn)
+            if not revision:
+                break
+            try:
+                await wait_for_any(wait_for_event(self._calls, revision, key, puts=True), lease.lost.wait())
+            except OstrakaError:
+                await asyncio.sleep(RETRY_PAUSE)
+        lease._doubtful_keys.remove(key)
 
     async def _proclaim(self, value: bytes) -> None:
         """Change the value of the key. Raises Lost if the key was deleted."""
         assert self._lease is not None, "the lease was granted before"
-        txn = Txn().when(CreateRevision(self.key) == self.token).then(Put(self.key, value, self._lease.id))
-        reply, is_doubtful = await self._attempts(TXN, txn.message(), repeatable=False)
-        if not reply.succeeded:
-            self.lost.set("its key was deleted by another client")
-            if is_doubtful:
-                raise Interrupted(f"{self.name!r} is lost, but its value may have been changed before")
-            raise NotOwner(f"{self.name!r} is lost")
+        key, token, put = self.key, self.token, Put(self.key, value, self._lease.id)
+        unknown = False
+        while True:
+            # With the revision of the last change, a late attempt can't undo the next proclamation.
+            txn = Txn().when(CreateRevision(key) == token, ModRevision(key) == self._changed_at).then(put)
+            with after_effect(f"{self.name!r} may have its new value") if unknown else contextlib.nullcontext():
+                reply, is_doubtful = await self._attempts(TXN, txn.otherwise(Get(key)).message(), repeatable=False)
+            done, unknown = results.txn_result(reply), unknown or is_doubtful
+            if done.succeeded:
+                self._changed_at = done.revision
+                break
+            found = _range(done, 0).kvs
+            if not found or found[0].create_revision != token:
+                self.lost.set("its key was deleted by another client")
+                if unknown:
+                    raise Interrupted(f"{self.name!r} is lost, but its value may have been changed before")
+                raise NotOwner(f"{self.name!r} is lost")
+            self._changed_at = found[0].mod_revision
+            if is_doubtful and found[0].value == value:
+                break
         self._value = value
 
     async def _read(self, get: Get) -> RangeResult:

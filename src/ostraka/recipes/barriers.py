@@ -140,7 +140,8 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
                 if opened:
                     self._opened = opened
                     return found.revision, len(waiting)
-                await self._commit(Txn().when(Version(self._ready) == 0).then(Put(self._ready)))
+                is_waiting = CreateRevision(self.key) == self.token  # A late attempt must not begin the next round.
+                await self._commit(Txn().when(is_waiting, Version(self._ready) == 0).then(Put(self._ready)))
             elif opened and waiting[0] > opened:
                 await self._end_round(opened)  # The clients of the last round have died.
             else:  # In the last round, the oldest key is the last one to go.

@@ -216,11 +216,12 @@ def in_thread(callback: OnChange) -> mirror.OnChange:
                 ended.set_exception(error)
 
         def run() -> None:
-            error = None
+            error: Exception | None = None
             try:
                 callback(change)
-            except Exception as raised:  # noqa: BLE001 - the callback is the user's, and `AsyncMirror` logs its errors.
-                error = raised
+            except BaseException as raised:  # noqa: BLE001 - the callback is the user's, and `AsyncMirror` logs this.
+                error = RuntimeError("the callback has raised an exception")  # A future can't have each kind.
+                error.__cause__ = raised
             if not loop.is_closed():
                 loop.call_soon_threadsafe(settle, error)
 

@@ -8,6 +8,7 @@ Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
 
 from __future__ import annotations
 
+import operator
 import secrets
 from typing import Final
 
@@ -46,6 +47,7 @@ class AsyncCounter:
 
         After TimeoutError or OutcomeUnknown, the counter may or may not have been changed.
         """
+        amount = operator.index(amount)  # After a fraction, nobody could read the counter.
         async with time_limit(self._timeout, self.name):
             while True:
                 found = await self._read()

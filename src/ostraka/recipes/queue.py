@@ -131,8 +131,25 @@ class AsyncQueue:
             if await self._client.get(_claim_of(self.name, pair)) is None:
                 log.warning("the database is full, so other workers of %r may take the same item", self.name)
                 self._unclaimed[pair.key] = taken = _Taken(None, pair, b"", search.revision)
+                self._client._calls.in_background(self._watch_unclaimed(taken))
                 return taken
         return None
+
+    async def _watch_unclaimed(self, taken: _Taken) -> None:
+        """Set `lost` when another worker has finished or moved an item that is still in the queue."""
+        client, pair, revision = self._client, taken.pair, taken.token
+        while not taken.lost.is_set():
+            try:
+                await wait_for_any(wait_for_event(client._calls, revision, pair.key), taken.lost.wait())
+                if taken.lost.is_set():
+                    return
+                found = await client.range(pair.key, keys_only=True)
+            except OstrakaError:
+                await asyncio.sleep(FULL_PAUSE)
+                continue
+            if not found.kvs or found.kvs[0].mod_revision != pair.mod_revision:
+                taken.lost.set("it is done, or another worker has reserved it")
+            revision = found.revision
 
 
 class _Search:

@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
+from ostraka.database.commands import Put, encode
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
+from ostraka.model.requests import Request
 from ostraka.server.process import disk_space
 from ostraka.server.process.disk_space import MIN_FREE_BYTES, RECOVERED_FREE_BYTES, RESERVE_BYTES, DiskSpaceMonitor
 
@@ -129,6 +131,41 @@ def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():
         scene.settle()
         scene.settle()
         assert scene.alarms == alarms
+
+
+def test_only_unanswered_requests_count_beside_the_data():
+    """Failing transactions add nothing, also if another call is open whenever the member looks."""
+    scene = Scene(quota=1000)
+    world, put = scene.world, etcd.PutRequest(key=b"k", value=bytes(300))
+    failing = etcd.TxnRequest(compare=[etcd.Compare(key=b"k", version=1)], success=[etcd.RequestOp(request_put=put)])
+    for _ in range(5):
+        calls = [world.call(TXN, failing), world.call(TXN, failing)]
+        world.group.decide()
+        world.deliver()
+        assert [outcomes[0].status for outcomes in calls] == [0, 0]
+    assert [world.call(PUT, put) for _ in range(3)] == [[], [], []]
+    world.host.pass_time(SECOND)
+    assert world.refused(PUT, put) == NO_SPACE
+
+
+@pytest.mark.parametrize("put", [Put(b"k", bytes(5000)), Put(b"k", b"", ignore_value=True)], ids=["large", "repeating"])
+def test_writes_that_were_not_counted_here_raise_the_alarm_before_the_next_regular_check(put):
+    """Other members admit writes, too. And a put with `ignore_value` is much smaller than its change."""
+    scene = Scene(quota=50_000)
+    world = scene.world
+    world.decided(PUT, etcd.PutRequest(key=b"k", value=bytes(5000)))
+    scene.settle()
+    scene.used = 50_001
+    world.group.propose(Request(encode(put)), lambda reply, error: None)
+    world.group.decide()
+    world.host.turn()
+    assert scene.alarms == [ME]
+
+
+def test_the_status_shows_the_size_that_counts_for_the_quota():
+    scene = Scene(quota=1000)
+    scene.used = 123
+    assert scene.world.decided(STATUS, b"").dbSizeInUse == 123
 
 
 def test_a_quota_acts_like_a_smaller_disk(caplog):

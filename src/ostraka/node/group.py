@@ -448,8 +448,7 @@ class Group(Driver):
         self.read_waiters.serve(self.applied)
         if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
             self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
-        else:
-            self._host.commit_later(self)
+        self._host.commit_later(self)  # In any case, so that `Host.commit_tables` includes this table.
         # This event can wait for the next turn, so it does not schedule one.
         self._events.append(events.Applied(self.applied, self._compactable_index()))
 

@@ -24,6 +24,7 @@ from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep, encode
 from ostraka.errors import OstrakaError, Overloaded, StorageError
 from ostraka.model.ids import SECOND, Duration
+from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.server.services.member import Member
 from ostraka.storage.wal import NEW_SEGMENT
@@ -41,6 +42,7 @@ CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two regular checks.
 MIN_CHECK_INTERVAL: Final[Duration] = SECOND // 50  # The same on small volumes, which fill sooner.
 _ZEROS: Final = bytes(1 << 20)
 _CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
+_CHECKS_PER_QUOTA: Final = 16  # The same for the quota.
 _QUOTA_RECOVERY_RATIO: Final = 0.9  # Fraction of the quota below which a member has space again.
 _FLUSHES_PER_QUOTA: Final = 16  # Unflushed data includes overwritten rows. So only this part of the quota may wait.
 
@@ -109,23 +111,23 @@ class DiskSpaceMonitor:
             host.clock.call_at(host.clock.now() + self._interval, self._check_regularly)
             self._check()
 
-    def _applied(self, entry: Entry, outcome: object) -> None:
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
         """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
-        self._applied_bytes += entry.size()
-        if self._applied_bytes > self._min_free // _CHECKS_PER_MIN_FREE:
+        size, limit = entry.size(), self._min_free // _CHECKS_PER_MIN_FREE
+        if quota := self._member.quota:  # Other members admit writes, too, and `ignore_value` repeats a whole value.
+            size = max(size, sum([len(each.new.value) for each in outcome.changes if each.new is not None]))
+            limit = min(limit, quota // _CHECKS_PER_QUOTA)
+        self._applied_bytes += size
+        if self._applied_bytes > limit:
             self._applied_bytes = 0
             self._member.host.clock.call_soon(self._check)
 
     def _check_request(self, size: int) -> None:
         """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""
-        member = self._member
-        member.host.commit_tables()
-        used = member.size_in_use()
-        if used + size > member.quota:
+        used = self._member.measure_quota()
+        if used + size > self._member.quota:
             self._refused = size, used
             self._check()
-        elif not member.pending_calls:  # All earlier requests are in the data, and may have added less than their size.
-            member.quota_room = member.quota - used
 
     def _check(self) -> None:
         """Update the alarm and the reserve."""
@@ -223,8 +225,7 @@ class DiskSpaceMonitor:
     def _measure_quota(self) -> int:
         """Update the room in the quota. Returns the size of the data."""
         member, host = self._member, self._member.host
-        used = member.size_in_use()
-        member.quota_room = member.quota - used
+        used = member.measure_quota()
         if used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Room was made.
             self._refused = 0, 0
         if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:

@@ -211,7 +211,7 @@ class Buckets:
                 _PermissionCheck(member, tally, call, lambda: _permission_error(member, name, call, ask), again).begin()
             elif len(message) > member.max_request_bytes and _content_size(name, ask) > member.max_request_bytes:
                 refuse(call, tally, TOO_LARGE)
-            elif name == "Change" and _needs_space(ask.operation) and member.lacks_space(len(message)):
+            elif name == "Change" and _needs_space(ask.operation) and member.lacks_space(call, len(message)):
                 refuse(call, tally, _NO_SPACE, error=NoSpace.__name__)
             else:
                 _DataCall(member, tally, call, ask, make, pack).begin()

@@ -153,7 +153,7 @@ class KV:
             return NO_KEY
         if len(message) > self._max_request_bytes:
             return TOO_LARGE
-        return NO_SPACE if self.member.lacks_space(len(message)) else None
+        return NO_SPACE if self.member.lacks_space(call, len(message)) else None
 
     def range(self, call: ServerCall, message: bytes, wait: Wait | None = None) -> None:
         """Read one key or many.
@@ -278,7 +278,7 @@ class KV:
         refused = txn_error(command, member.max_txn_ops)
         if refused is not None:
             refuse(call, tally, (refused.failure.code, refused.failure.message), refused.detail)
-        elif (member.full_members or member.quota) and has_puts(command) and member.lacks_space(len(message)):
+        elif (member.full_members or member.quota) and has_puts(command) and member.lacks_space(call, len(message)):
             refuse(call, tally, NO_SPACE)
         else:
             return ask, command

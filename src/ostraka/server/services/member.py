@@ -57,7 +57,8 @@ class Member:
         self.quota: Final = quota
         self.max_learners = 1
         self.checks_additions = True  # True if a member is added only while enough others are connected.
-        self.quota_room = quota  # Bytes that requests may still add. `DiskSpaceMonitor` sets it, and the next function.
+        self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
+        self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.check_quota: Callable[[int], None] = lambda size: None  # Raises the alarm if these bytes don't fit.
         self.internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
         self.disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
@@ -165,14 +166,23 @@ class Member:
         """etcd's size of the database in bytes, which tools compare with the quota."""
         return max(self.state_size(), self.size_in_use() if self.quota else 0)
 
-    def lacks_space(self, size: int) -> bool:
-        """True if a request that adds this many bytes must be refused. Otherwise they count for the quota."""
+    def measure_quota(self) -> int:
+        """Compute the room in the quota, beside the data and the unanswered calls. Returns the size of the data."""
+        self.host.commit_tables()
+        used = self.size_in_use()
+        self._admitted = [(call, size) for call, size in self._admitted if not call.over]
+        self._quota_room = self.quota - used - sum([size for _, size in self._admitted])
+        return used
+
+    def lacks_space(self, call: ServerCall, size: int) -> bool:
+        """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
         if self.quota and not self.full_members:
-            if size > self.quota_room:
+            if size > self._quota_room:
                 self.check_quota(size)
-            if size > self.quota_room:
+            if size > self._quota_room:
                 return True
-            self.quota_room -= size
+            self._quota_room -= size
+            self._admitted.append((call, size))
         return bool(self.full_members)
 
     def capacity(self) -> int:

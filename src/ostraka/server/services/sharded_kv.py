@@ -79,7 +79,7 @@ class ShardedKV:
             return
         if not ask.key:
             refuse(call, self._put, NO_KEY)
-        elif self.member.lacks_space(len(message)):
+        elif self.member.lacks_space(call, len(message)):
             refuse(call, self._put, NO_SPACE)
         else:
             self._execute(keyspace, call, self._put, put_of(ask), message, _put_response)

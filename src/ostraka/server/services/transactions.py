@@ -114,7 +114,7 @@ class Transactions:
         else:
             self._tally.started += 1
             refusal = self.member.admission_refusal(call)
-        refusal = refusal or self._refusal(keyspace, ask, message)
+        refusal = refusal or self._refusal(keyspace, call, ask, message)
         if refusal is not None:
             refuse(call, self._tally, refusal)
             return
@@ -168,7 +168,7 @@ class Transactions:
         )
         return self.member.access.command_refusal(call, Txn((), operations), keyspace.keyspace.name)
 
-    def _refusal(self, keyspace: OpenKeyspace, ask: CommitFields, message: bytes) -> Refusal | None:
+    def _refusal(self, keyspace: OpenKeyspace, call: ServerCall, ask: CommitFields, message: bytes) -> Refusal | None:
         """The reason to refuse this commit, or None."""
         refusal = self._request_refusal(ask, message, ask.reads, ask.writes)
         if refusal is not None:
@@ -179,7 +179,7 @@ class Transactions:
             return EARLIER_KEYSPACE
         if self.member.full_members or self.member.quota:
             puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
-            if puts and self.member.lacks_space(sum([len(each.key) + len(each.value or b"") for each in puts])):
+            if puts and self.member.lacks_space(call, sum([len(each.key) + len(each.value or b"") for each in puts])):
                 return NO_SPACE
         return None
 

@@ -109,8 +109,9 @@ def test_the_full_hash_covers_only_replicated_data():
     assert whole(one).hash != whole(other).hash
 
 
-def test_a_long_history_is_read_in_turns(monkeypatch):
-    monkeypatch.setattr(hashing, "ROWS_PER_TURN", 4)
+@pytest.mark.parametrize(("limit", "value"), [("ROWS_PER_TURN", 4), ("BYTES_PER_TURN", 200)])
+def test_a_long_history_is_read_in_turns(monkeypatch, limit, value):
+    monkeypatch.setattr(hashing, limit, value)
     world = filled(World())
     outcomes = world.call(HASH_KV, etcd.HashKVRequest())
     turns = 0

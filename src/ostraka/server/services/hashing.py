@@ -25,6 +25,9 @@ from ostraka.transport.http2.server import Router, ServerCall
 ROWS_PER_TURN: Final = 500
 """Maximum number of rows that one hash reads in a turn of the loop. This takes a few milliseconds."""
 
+BYTES_PER_TURN: Final = 1 << 20
+"""Size of the rows in bytes after which a hash ends its turn earlier."""
+
 MAX_CONCURRENT_HASHES: Final = 4
 """Maximum number of hashes that are computed at the same time. Each pins a view of the table."""
 
@@ -164,8 +167,11 @@ class _RunningHash:
             refuse(self.call, self.tally, SERVER_STOPPED)
             return
         try:
-            for _ in range(ROWS_PER_TURN):
-                crc = self.add(crc, next(self.rows), self.pinned)
+            count = size = 0
+            while count < ROWS_PER_TURN and size < BYTES_PER_TURN:
+                row = next(self.rows)
+                crc = self.add(crc, row, self.pinned)
+                count, size = count + 1, size + len(row[0]) + len(row[1])
         except StopIteration:
             self._end()
             finish(self.call, self.tally, self.pack(crc))

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import random
+import shutil
 import subprocess
 import time
 from collections.abc import Sequence
@@ -24,7 +25,7 @@ from ostraka.cli.cluster import SERVE, Cluster, Node
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import Put
 from ostraka.errors import Compacted, EventsLost, PermissionDenied, Refused
-from tests.backup.test_restore import saved
+from tests.backup.test_restore import restored, saved
 from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -204,8 +205,9 @@ def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
 
 @restores
 def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_file):
+    """The second and the third cluster come from a backup of the first, whose revisions are from the clock already."""
     seen = 0
-    for name in ("first", "second"):
+    for name in ("first", "second", "third"):
         with cluster(tmp_path / name) as ours:
             assert main(["snapshot", "restore", str(backup_file), *restore_flags(ours, ours.nodes[0])]) == 0
             ours.start()
@@ -218,6 +220,40 @@ def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_f
                 with pytest.raises(EventsLost), client.watch("a", start_revision=seen + 1) as watch:
                     next(watch)
                 seen = written
+                if name == "first":
+                    client.save_backup(backup_file)
+
+
+@restores
+def test_a_member_of_an_earlier_restore_stops_no_member_of_a_later_one(tmp_path, backup_file):
+    """Both clusters have the same id, and each has registered other disks."""
+    with cluster(tmp_path / "ours", 3) as ours:
+        *others, forgotten = ours.nodes
+        for nodes in (ours.nodes, others):
+            for node in nodes:
+                shutil.rmtree(node.data, ignore_errors=True)
+                assert main(["snapshot", "restore", str(backup_file), *restore_flags(ours, node)]) == 0
+                ours.launch(node)
+            ours.await_ready(nodes=nodes)
+            if forgotten in nodes:
+                with Client([forgotten.endpoint], timeout=30) as client:
+                    client.put("a", "earlier")  # Now it has applied all registrations.
+                ours.stop()
+        ours.launch(forgotten)
+        until(lambda: all("comes with disk" in node.log_tail() for node in others), "both are refused", ours)
+        with Client([node.endpoint for node in others], timeout=10) as client:
+            assert client.put("b", "later") and client.get("a").value == b"value"
+
+
+def test_etcd_continues_at_a_revision_that_was_raised_without_a_change(tmp_path, backup_file):
+    saved(restored(open_backup(backup_file), 1000), tmp_path / "raised")
+    with cluster(tmp_path / "new", command=ETCD) as new:
+        tool("etcdutl", "snapshot", "restore", str(tmp_path / "raised"), *restore_flags(new, new.nodes[0]))
+        new.start()
+        with Client(new.endpoints, timeout=30) as client:
+            assert client.put("b", "").revision == 1003
+            tool("etcdctl", "--endpoints", new.endpoints[0], "compaction", "1003", "--physical")
+            assert [pair.key for pair in client.range(prefix="").kvs] == [b"a", b"b"]
 
 
 def test_etcd_compacts_a_backup_whose_last_leaf_does_not_fit_into_its_branch(tmp_path):
@@ -256,7 +292,10 @@ def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
     regular = tmp_path / "regular"
     with cluster(tmp_path / "ours", flags=("--backup-dir", str(regular), "--backup-interval", "1s")) as ours:
         ours.start()
-        assert main(["keyspace", "create", "orders", "--sharded", "--endpoints", ours.endpoints[0]]) == 0
+        names = ["n1"]
+        if CONSENSUS != "pbft":  # It has no sharded keyspaces.
+            assert main(["keyspace", "create", "orders", "--sharded", "--endpoints", ours.endpoints[0]]) == 0
+            names.append("n1@orders")
         file = tmp_path / "saved.db"
         save = ["snapshot", "save", "--endpoints", ours.endpoints[0]]
         with Client(ours.endpoints, timeout=30) as client:
@@ -265,7 +304,7 @@ def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
         assert main([*save, str(tmp_path / "missing" / "file")]) == 1
         capsys.readouterr()
         give_up = time.monotonic() + 60
-        while not (list(regular.glob("n1-*.db")) and list(regular.glob("n1@orders-*.db"))):
+        while not all(list(regular.glob(f"{name}-*.db")) for name in names):
             assert time.monotonic() < give_up, ours.nodes[0].log_tail()
             time.sleep(0.05)
     found = sorted(regular.glob("*.db"))

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from ostraka.backup import bbolt, new_directory
-from ostraka.backup.contents import open_backup, summary
-from ostraka.backup.export import MemberState, backup, read_state
+from ostraka.backup import bbolt, new_directory, revisions
+from ostraka.backup.contents import newest_pairs, open_backup, summary
+from ostraka.backup.export import MemberState, backup, change_row, read_state, with_digest
 from ostraka.backup.restore import fill
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import (
@@ -19,6 +19,7 @@ from ostraka.database.commands import (
     Compact,
     DeleteRange,
     Failure,
+    KeyValue,
     LeaseGrant,
     LeaseRevoke,
     LeaseTimeToLive,
@@ -33,6 +34,7 @@ from ostraka.database.commands import (
     UserGrantRole,
 )
 from ostraka.database.etcd_enums import PermissionKind
+from ostraka.database.mvcc import encode_change_id
 from ostraka.database.state import STATE_KEY, decode_state
 from ostraka.database.users import ReadAuth
 from ostraka.errors import StorageError
@@ -154,6 +156,29 @@ def test_the_first_member_that_starts_raises_the_revision(backup_file, mark_comp
     assert copy.do(Put(b"b", b"")).revision == begin + 1
     assert isinstance(copy.read(**EVERYTHING, revision=begin - 1), Failure) == mark_compacted
     assert copy.read(**EVERYTHING, revision=begin).count == 1
+
+
+def test_a_backup_keeps_a_revision_that_was_raised_without_a_change(backup_file, tmp_path):
+    raised = restored(open_backup(backup_file), 1000)
+    file = saved(raised, tmp_path / "raised")
+    assert (summary(file).revision, summary(file).total_key) == (1002, 1)
+    assert answers(restored(file)) == answers(raised)
+
+
+def test_the_row_of_etcdutl_for_a_raised_revision_is_no_key(backup_file):
+    rows = [change_row(encode_change_id(at, 0), KeyValue(key, at, at, 1, b"")) for at, key in ((2, b"a"), (900, b""))]
+    backup_file.write_bytes(b"".join(with_digest(lambda: [(b"key", rows)])))
+    assert [pair.key for pair in newest_pairs(open_backup(backup_file))] == [b"a"]
+
+
+@pytest.mark.parametrize(
+    ("revision", "following", "warns"),
+    [(7, 10**15, False), (10**15, 10**15 + 10**9, True), (1 << 62, 1 << 62, True)],
+)
+def test_a_clock_that_is_behind_the_backup_is_reported(monkeypatch, caplog, revision, following, warns):
+    monkeypatch.setattr(revisions.time, "time_ns", lambda: 10**18)
+    assert revisions.next_revision(revision) == following
+    assert ("clock" in caplog.text) == warns
 
 
 # ---- The command -----------------------------------------------------------------------------------------------------

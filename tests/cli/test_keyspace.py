@@ -7,11 +7,12 @@ import re
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.contents import open_backup, summary
+from ostraka.backup.contents import Summary, open_backup, summary
 from ostraka.cli.__main__ import main
 
 from .conftest import Run
@@ -58,6 +59,7 @@ def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_lef
         yield etcd.KeyValue(key=b"c", value=bytes(1_600_000))
 
     monkeypatch.setattr("ostraka.cli.keyspace.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.cli.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
     monkeypatch.setattr("ostraka.cli.keyspace.newest_pairs", pairs)
     assert run("keyspace", "create", "large", "--sharded")[0] == 0
     code, shown = run("keyspace", "restore", "large", "backup")
@@ -84,12 +86,28 @@ def test_each_restore_of_a_keyspace_continues_above_the_revisions_before_it(run:
         assert "events are lost" in run("watch", "--keyspace", new, "--rev", str(seen + 1), "--count", "1", "z")[1]
 
 
+def test_a_restored_keyspace_continues_above_its_backup_if_the_clock_is_behind(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "file"
+    for name in ("ahead", "behind"):
+        assert run("keyspace", "create", name, "--sharded")[0] == 0
+    for value in "123":
+        assert run("put", "--keyspace", "ahead", "a", value)[0] == 0
+    assert run("snapshot", "save", str(file), "--keyspace", "ahead")[0] == 0
+    monkeypatch.setattr("ostraka.backup.revisions.time", SimpleNamespace(time_ns=lambda: 0))
+    assert run("keyspace", "restore", "behind", str(file))[0] == 0
+    (pair,) = json.loads(run("get", "--keyspace", "behind", "a", "-o", "json")[1])["kvs"]
+    assert int(pair["mod_revision"]) > summary(open_backup(file)).revision
+
+
 def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def pairs(file: object) -> Iterator[etcd.KeyValue]:
         assert run("put", "--keyspace", "twice", "other", "")[0] == 0
         yield etcd.KeyValue(key=b"a")
 
     monkeypatch.setattr("ostraka.cli.keyspace.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.cli.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
     monkeypatch.setattr("ostraka.cli.keyspace.newest_pairs", pairs)
     assert run("keyspace", "create", "twice", "--sharded")[0] == 0
     code, shown = run("keyspace", "restore", "twice", "backup")

@@ -28,7 +28,10 @@ class Summary(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class KeyChange(msgspec.Struct, frozen=True, gc=False):
-    """A change in the history of a key. `pair` is etcd's `KeyValue`. For a deletion, it has only the key."""
+    """A change in the history of a key. `pair` is etcd's `KeyValue`. For a deletion, it has only the key.
+
+    A change without a key only raises the revision. `etcdutl snapshot restore --bump-revision` writes one, too.
+    """
 
     revision: int
     sub: int  # The position of the change among those of the same revision.
@@ -77,7 +80,7 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
 def _history(file: BboltFile) -> Iterator[KeyChange]:
     for name, rows in file.buckets():
         if name == b"key":
-            yield from changes(file, rows)
+            yield from (change for change in changes(file, rows) if change.pair.key)
 
 
 def summary(file: BboltFile) -> Summary:

@@ -79,7 +79,7 @@ def _buckets(state: MemberState) -> Buckets:
         (b"authRoles", role_rows(users)),
         (b"authUsers", user_rows(users)),
         (b"cluster", ()),
-        (b"key", paced(_changes(table))),
+        (b"key", paced(up_to(state.database.revision, state.database.compact_revision, _changes(table)))),
         (b"lease", _leases(table)),
         (b"members", ()),
         (b"members_removed", ()),
@@ -91,6 +91,19 @@ def _changes(table: TableView) -> Iterator[Row]:
     """The history of all keys. Its rows are in the same order in both formats."""
     for name, row in table.scan(b"h", b"i"):
         yield change_row(name[1:], mvcc.decode_pair(row))
+
+
+def up_to(revision: int, compacted: int, changes: Iterator[Row]) -> Iterator[Row]:
+    """These changes, and the deletion of no key at `revision` if a reader would otherwise find a lower revision.
+
+    The format has no field for the revision: it is that of the last change or compaction. A restore raises it alone.
+    """
+    last = b""
+    for row in changes:
+        last = row[0]
+        yield row
+    if revision > max(int.from_bytes(last[:8], "big"), compacted, 1):
+        yield change_row(mvcc.encode_change_id(revision, 0), KeyValue(b"", 0, revision, 0, b""))
 
 
 def change_row(change_id: bytes, pair: KeyValue) -> Row:

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.export import change_row, with_digest, write_out
+from ostraka.backup.export import change_row, up_to, with_digest, write_out
 from ostraka.backup.low_priority import paced
 from ostraka.database import mvcc
 from ostraka.errors import StorageError
@@ -58,9 +58,10 @@ class KeyspaceState:
         if self._compacted:  # etcd completes an unfinished compaction when it starts.
             meta.append((b"scheduledCompactRev", compacted))
         meta.append((b"term", (1).to_bytes(8, "big")))
+        changes = merge(*[self._changes(group) for group in sorted(set(self._owners))])
         return (
             *[(name, ()) for name in _BUCKETS],
-            (b"key", paced(merge(*[self._changes(group) for group in sorted(set(self._owners))]))),
+            (b"key", paced(up_to(self._timestamp, self._compacted, changes))),
             *[(name, ()) for name in _LATER_BUCKETS],
             (b"meta", meta),
         )

@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile, Row
 from ostraka.backup.contents import changes
+from ostraka.backup.revisions import first_bump
 from ostraka.backup.users import restore_users
 from ostraka.database import compaction, lease, mvcc
 from ostraka.database.auth import AuthState
@@ -28,9 +29,6 @@ from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, Dat
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Table
-
-DEFAULT_BUMP: Final = 1_000_000_000
-"""The least number by which the revision is raised: more than the changes of a week at 1,500 changes per second."""
 
 COMMIT_CHANGES: Final = 1000
 """Maximum number of changes in one commit to the table."""
@@ -54,7 +52,7 @@ class Restored(msgspec.Struct):
 def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | None, mark_compacted: bool) -> Restored:
     """Write the content of a backup to an empty table. `commit` is called after each part.
 
-    `bump`: the number by which the revision is raised; None: `DEFAULT_BUMP`, and then to the time of the first start.
+    `bump`: the number by which the revision is raised; None: `first_bump`, and then to the time of the first start.
     `mark_compacted`: remove all history, so that only the last revision can be read. Raises Corruption.
     """
     restored, state = Restored(), DatabaseState(cluster_version=COMMAND_VERSION)
@@ -99,7 +97,7 @@ def raise_revision(
     table: Table, commit: Callable[[], None], state: DatabaseState, bump: int | None, mark_compacted: bool
 ) -> None:
     """Write the general state of a new cluster, with a revision that is higher by `bump`. See `fill`."""
-    state.revision += DEFAULT_BUMP if bump is None else bump
+    state.revision += first_bump(state.revision) if bump is None else bump
     if bump is None:
         state.cluster_version = COMMAND_VERSION
         table.put(RESTORED_KEY, WITHOUT_HISTORY if mark_compacted else b"")
@@ -119,7 +117,7 @@ def _restore_changes(table: Table, commit: Callable[[], None], file: BboltFile, 
     revision, part = 1, PartialCommits(commit)
     for change in changes(file, rows):
         revision, pair = change.revision, change.pair
-        if not pair.key:  # `etcdutl snapshot restore --bump-revision` writes a change without a key.
+        if not pair.key:
             continue
         if change.is_deletion:
             new = KeyValue(pair.key, 0, revision, 0, b"")

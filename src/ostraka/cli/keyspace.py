@@ -11,8 +11,8 @@ from typing import Any
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.backup.contents import newest_pairs, open_backup
-from ostraka.backup.revisions import revision_by_clock
+from ostraka.backup.contents import newest_pairs, open_backup, summary
+from ostraka.backup.revisions import next_revision
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
     DONE,
@@ -165,11 +165,12 @@ def restore(arguments: Sequence[str]) -> int:
     parser.add_argument("file", type=Path, help="made by ostraka snapshot save, or etcdctl snapshot save")
     options = parser.parse_args(arguments)
     try:
-        pairs = newest_pairs(open_backup(options.file))
+        file = open_backup(options.file)
+        revision = summary(file).revision
         with open_client(options) as client:
             _require_empty(client, options.keyspace)
-            _raise_revision(client, options.keyspace)
-            count = _put_all(client, options.keyspace, pairs)
+            _raise_revision(client, options.keyspace, next_revision(revision))
+            count = _put_all(client, options.keyspace, newest_pairs(file))
     except OSError as error:
         print(f"ostraka keyspace restore: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
@@ -184,10 +185,10 @@ def _require_empty(reader: Client | Transaction, name: str) -> None:
         raise Refused(f"the keyspace {name} has keys already: create a new one; nothing was written")
 
 
-def _raise_revision(client: Client, name: str) -> None:
+def _raise_revision(client: Client, name: str, revision: int) -> None:
     """Let the keyspace continue above the revisions of the saved one. Warn if the user or the cluster can't do that."""
     try:
-        client.call("/ostraka.v1.Keyspaces/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=revision_by_clock()))
+        client.call("/ostraka.v1.Keyspaces/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=revision))
     except Refused as error:
         print(
             f"warning: the keys may get lower revisions than clients have seen, so restart these clients: {error}",

@@ -12,7 +12,7 @@ import msgspec
 
 from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.etcd_directory import require_whole_database
-from ostraka.backup.restore import DEFAULT_BUMP
+from ostraka.backup.revisions import first_bump
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import (
@@ -143,7 +143,7 @@ def restore(arguments: Sequence[str]) -> int:
 def new_revision(old: int, bump: int | None) -> str:
     """The text that reports the revision of a new cluster. `bump`: see `backup.restore.fill`."""
     if bump is None:
-        return f"revision {old} is now {old + DEFAULT_BUMP}, and rises further when the cluster starts"
+        return f"revision {old} is now {old + first_bump(old)}, and rises further when the cluster starts"
     return f"revision {old} is now {old + bump}"
 
 

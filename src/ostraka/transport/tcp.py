@@ -83,6 +83,8 @@ class TcpNetwork:
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
         self.tell_roster: TellRoster = lambda tell: tell(None)
         self.has_data: Callable[[], bool] = lambda: True  # False while this member has taken no part in a cluster.
+        # True once this member's disk is registered. A peer that knows another one is from another restore of a backup.
+        self.has_registered_disk: Callable[[], bool] = lambda: False
         self.upgrades_to_tls = False  # True if members with http:// URLs may have TLS already, or not yet.
         self.members: Mapping[NodeId, str] = {}
         self.receiver: Receiver | None = None
@@ -537,7 +539,7 @@ class _Connection(asyncio.Protocol):
             return
         if hello.removed:
             receiver.expelled()
-        elif hello.disowned:
+        elif hello.disowned and not self.network.has_registered_disk():
             receiver.disowned(hello.refusal)
 
     def _refuse(self, reason: str, removed: bool = False, disowned: bool = False) -> bool:

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.revisions import revision_by_clock
+from ostraka.backup.revisions import next_revision
 from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
 from ostraka.database import error_messages
 from ostraka.database.commands import (
@@ -162,6 +162,13 @@ def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
     )
 
 
+def has_registered_disk(host: Host, group: Group) -> bool:
+    """True if the local state has this member's registration, with its present disk."""
+    view = membership_view(host, group)
+    known = None if view is None else view.registrations.get(host.identity.member)
+    return known is not None and known.disk == host.identity.disk
+
+
 class MemberLifecycle:
     """Registers this node, and as the leader promotes and upgrades the members of its group."""
 
@@ -261,7 +268,8 @@ class MemberLifecycle:
             peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)
             self._propose(encode(InitialMembers(peers)), lambda reply: self._look())
         elif not self._is_registered and self.group.query(AwaitsRevision()):  # Clients are served only afterwards.
-            self._propose(encode(RaiseRevision(revision_by_clock())), lambda reply: self._look())
+            revision = next_revision(self.group.query(ReadStatus()).revision)
+            self._propose(encode(RaiseRevision(revision)), lambda reply: self._look())
         elif not self._is_registered:
             self._propose(self._announcement, self._registration_answered)
         elif self._may_record_tls(view):

@@ -66,7 +66,13 @@ from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.lease_expiry import LeaseExpiry
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
-from ostraka.server.process.member_lifecycle import MemberLifecycle, disk_conflict, membership_view, was_removed
+from ostraka.server.process.member_lifecycle import (
+    MemberLifecycle,
+    disk_conflict,
+    has_registered_disk,
+    membership_view,
+    was_removed,
+)
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.process.version import BUILD_NAME
 from ostraka.server.services.cluster import known_members
@@ -218,6 +224,7 @@ class Server:
         if config.peer_tls_upgrade:
             self.lifecycle.has_only_tls = network.has_only_tls
         network.has_data = lambda: self.host.probation is None
+        network.has_registered_disk = partial(has_registered_disk, self.host, self.group)
         network.was_removed = partial(was_removed, self.host, self.group)
         if network.was_removed(identity.member):
             raise self._removed()

@@ -289,7 +289,7 @@ class Trial:
         assert self._contents(None, "restored") == self._contents(None, KEYSPACE)
         self._command("bucket", "save", "map", directory / "map.jsonl")
         self._command("bucket", "restore", "restored-map", directory / "map.jsonl")
-        with Cluster(directory / "restored", 1, flags=FLAGS) as restored:
+        with Cluster(directory / "restored", 1, consensus="raft", flags=FLAGS) as restored:
             (node,) = restored.nodes
             peers = "--initial-cluster", f"{node.name}={node.peer_url}", "--initial-advertise-peer-urls", node.peer_url
             peers += "--initial-cluster-token", "loopback"

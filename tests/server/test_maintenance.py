@@ -69,6 +69,23 @@ def test_a_compaction_at_a_revision_does_not_change_its_hash(seed):
         seen.add(before.hash)
 
 
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_the_hash_covers_replaced_values(is_compacted):
+    """As in etcd, the hash at a compacted revision includes the history that this compaction has removed."""
+    hashes = set()
+    for old in (b"right", b"wrong"):
+        world = World()
+        world.group.propose(Request(encode(ClusterVersion(COMMAND_VERSION))), lambda reply, error: None)
+        for value in (old, b"new", b"newest"):
+            world.decided(PUT, etcd.PutRequest(key=b"a", value=value))
+        if is_compacted:
+            settled(world, COMPACT, etcd.CompactionRequest(revision=4))
+            world.group.machine.load(world.group.table)  # As after a restart.
+        hashes.add(hash_kv(world, 4).hash)
+        assert hash_kv(world, 4).compact_revision == -1
+    assert len(hashes) == 2
+
+
 def test_the_hash_does_not_depend_on_the_progress_of_a_compaction():
     one, other = filled(World(), rounds=200), filled(World(), rounds=200)
     before = hash_kv(one)

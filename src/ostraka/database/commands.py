@@ -593,8 +593,15 @@ class ReadStatus(msgspec.Struct, frozen=True, gc=False):
     """Read the database's revisions, version and alarms. Answer: `DatabaseStatus`."""
 
 
-class ReadEarlierCompaction(msgspec.Struct, frozen=True, gc=False):
-    """Read the compacted revision before the last compaction, or the present one if this instance has seen none."""
+class ReadLastCompaction(msgspec.Struct, frozen=True, gc=False):
+    """Read what `HashKV` needs to know of the last compaction. Answer: `LastCompaction`."""
+
+
+class LastCompaction(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The history that the last compaction has covered."""
+
+    previous_revision: int  # The compact revision before it; -1: none.
+    checksum: int = 0  # That of all changes after this revision, up to the present compact revision.
 
 
 class AwaitsRevision(msgspec.Struct, frozen=True, gc=False):

@@ -8,17 +8,47 @@ A sweep reads the changes between the previous compact revision and the new one,
 change that it has replaced, and the change itself if it is an obsolete deletion. So the cost depends only on the number
 of changes since the previous compaction. The position of the sweep is replicated state, and each log entry advances it
 by a bounded step, the same on all replicas.
+
+`HashKV` at the compact revision must stay the same as before. So a sweep also stores the checksum of its changes.
 """
 
 from __future__ import annotations
 
 from typing import Final
+from zlib import crc32
 
+import msgspec
+
+from ostraka.database.commands import LastCompaction
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
+from ostraka.model.machine import TableView
 
 MAX_SWEEP_BYTES: Final = 2 << 20
 """Maximum size of the changes that one step reads, in bytes. Large changes take longer."""
+
+CHECKSUM_VERSION: Final = 12
+"""The first cluster version in which a compaction stores its `LastCompaction`."""
+
+CHECKSUM_MODULUS: Final = 1 << 32
+
+_LAST_COMPACTION: Final = b"zh"
+_decode: Final = msgspec.msgpack.Decoder(LastCompaction).decode
+
+
+def change_checksum(row_key: bytes, row: bytes) -> int:
+    """The checksum of a row of the history. That of several rows is the sum of theirs."""
+    return crc32(row, crc32(row_key))
+
+
+def last_compaction(table: TableView) -> LastCompaction | None:
+    """The record of the last compaction; None if it has none. The checksum is complete after the sweep."""
+    row = table.get(_LAST_COMPACTION)
+    return None if row is None else _decode(row)
+
+
+def record(table: TrackedTable, last: LastCompaction) -> None:
+    table.put(_LAST_COMPACTION, msgspec.msgpack.encode(last))
 
 
 def sweep_start(compact_revision: int) -> bytes:
@@ -32,12 +62,18 @@ def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) ->
     Returns the change id to continue from, or None when the sweep is complete.
     """
     bound = encode_change_id(revision, 0)
-    size = 0
+    last = last_compaction(table.table)
+    first_summed = b"" if last is None else encode_change_id(last.previous_revision + 1, 0)
+    size = checksum = 0
+    rest: bytes | None = None
     for number, (row_key, row) in enumerate(table.scan(b"h" + start, b"h" + encode_change_id(revision + 1, 0))):
         change_id = row_key[1:]
         if number == max_changes or size >= MAX_SWEEP_BYTES:
-            return change_id
+            rest = change_id
+            break
         size += len(row)
+        if last is not None and change_id >= first_summed:
+            checksum += change_checksum(row_key, row)
         change = decode_pair(row)
         # Version 1 has replaced no value, but perhaps a deletion, which the second condition removes.
         if change.version != 1 and linked_change(row) < bound:
@@ -46,4 +82,6 @@ def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) ->
             table.delete(row_key)
             if table.get(b"d" + change.key) == row:  # The key has not been created again.
                 table.table.delete(b"d" + change.key)
-    return None
+    if last is not None:
+        record(table, LastCompaction(last.previous_revision, (last.checksum + checksum) % CHECKSUM_MODULUS))
+    return rest

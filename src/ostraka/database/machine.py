@@ -3,7 +3,8 @@
 All state is in the table. An instance caches sessions, leases, users, the row `z` and the digest's sums of its table,
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
-`buckets`, `zk` to `keyspaces`, and `z zf` to `state`. Rows that begin with a zero byte belong to the node.
+`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, and `z zf` to `state`. Rows that begin with a zero byte belong to
+the node.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ from ostraka.database.commands import (
     HistoryPage,
     InitialMembers,
     InKeyspace,
+    LastCompaction,
     LeaseExpire,
     LeaseExpired,
     LeaseGrant,
@@ -78,9 +80,9 @@ from ostraka.database.commands import (
     Range,
     ReadApplication,
     ReadCurrent,
-    ReadEarlierCompaction,
     ReadFirstRevision,
     ReadHistory,
+    ReadLastCompaction,
     ReadStatus,
     RegisterSession,
     Reply,
@@ -221,7 +223,6 @@ class Database:
         row = table.get(STATE_KEY)
         self._state = DatabaseState() if row is None else decode_state(row)
         self._require_supported(self._state.cluster_version)
-        self._earlier_compaction: int = self._state.compact_revision
         self._sessions, self._digest = Sessions(self._tracked), StateDigest(self._tracked)
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
         self._alarms = Alarms(self._tracked)
@@ -297,8 +298,8 @@ class Database:
                 )
             case ReadAuth():
                 return self._auth
-            case ReadEarlierCompaction():
-                return self._earlier_compaction
+            case ReadLastCompaction():
+                return compaction.last_compaction(table) or LastCompaction(self._state.compact_revision)
             case AwaitsRevision():
                 return table.get(RESTORED_KEY) is not None
             case ListKeyspaces():
@@ -448,7 +449,9 @@ class Database:
         self._read_previous_values()
         start = compaction.sweep_start(state.compact_revision)
         state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
-        self._earlier_compaction, state.compact_revision = state.compact_revision, command.revision
+        if state.cluster_version >= compaction.CHECKSUM_VERSION:
+            compaction.record(self._tracked, LastCompaction(state.compact_revision))
+        state.compact_revision = command.revision
         return CompactDone(state.revision)
 
     def _read_previous_values(self) -> None:

@@ -1,4 +1,4 @@
-"""Hashes of the state, to compare members: HashKV covers the keys at a revision, Hash all replicated rows.
+"""Hashes of the state, to compare members: HashKV covers the history up to a revision, Hash all replicated rows.
 
 A hash reads all rows in small pieces, over a pinned view of the state. HashKV first waits until the compacted rows are
 removed. So its result does not depend on a member's progress with the removal.
@@ -7,11 +7,13 @@ removed. So its result does not depend on a member's progress with the removal.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final
 from zlib import crc32
 
 from ostraka.api import etcd
-from ostraka.database.commands import DatabaseStatus, ReadEarlierCompaction, ReadStatus, Sweep, encode
+from ostraka.database.commands import DatabaseStatus, LastCompaction, ReadLastCompaction, ReadStatus, Sweep, encode
+from ostraka.database.compaction import CHECKSUM_MODULUS, CHECKSUM_VERSION, change_checksum
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
@@ -34,7 +36,6 @@ MAX_CONCURRENT_HASHES: Final = 4
 Add = Callable[[int, Pair, Pinned], int]
 """Adds a row of a pinned view to a hash."""
 
-_KEYS_HASH_VERSION: Final = 12  # Below this cluster version, HashKV covers the remaining history, as older members do.
 _HASH: Final = "/etcdserverpb.Maintenance/Hash"
 _HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
 
@@ -64,7 +65,7 @@ class Hashing:
             self.hash_rows(call, self._hash, (b"\x01", None), _add_row, lambda crc: packed + _hash_field(crc))
 
     def hash_kv(self, call: ServerCall, message: bytes) -> None:
-        """Hash the keys at a revision."""
+        """Hash the history up to a revision."""
         ask = parse_request(self.member, self._hash_kv, call, etcd.HashKVRequest, message)
         if ask is not None:
             _HashKV(self, call, ask.revision).hash_when_swept()
@@ -117,14 +118,16 @@ class _HashKV(PendingCall):
             return
         revision, packer = self.revision or overview.revision, self.member.packer
 
-        add, compacted = _add_row, overview.compact_revision
-        if overview.cluster_version >= _KEYS_HASH_VERSION:
-            add = _add_change
-            if self.revision == compacted:  # As in etcd, the whole reply is the same as before that compaction.
-                compacted = self.member.query(ReadEarlierCompaction())
+        add: Add = _add_row  # As members of earlier versions do.
+        last = LastCompaction(overview.compact_revision)
+        if overview.cluster_version >= CHECKSUM_VERSION:
+            add = partial(_add_change, b"h" + encode_change_id(overview.compact_revision + 1, 0))
+            if self.revision == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
+                last = self.member.query(ReadLastCompaction()) or last
 
         def pack(crc: int) -> bytes:
-            response = etcd.HashKVResponse(hash=crc, compact_revision=compacted, hash_revision=revision)
+            crc = (crc + last.checksum) % CHECKSUM_MODULUS
+            response = etcd.HashKVResponse(hash=crc, compact_revision=last.previous_revision, hash_revision=revision)
             return packer.header(overview.revision) + bytes(response.SerializeToString())
 
         self.hashing.hash_rows(self.call, self.tally, (b"h", b"h" + encode_change_id(revision + 1, 0)), add, pack)
@@ -196,15 +199,17 @@ def _add_row(crc: int, row: Pair, pinned: Pinned) -> int:
     return crc32(row[1], crc32(row[0], crc))
 
 
-def _add_change(crc: int, row: Pair, pinned: Pinned) -> int:
-    """Add the hash of a change, and subtract that of the version that it has replaced.
+def _add_change(first_uncompacted: bytes, crc: int, row: Pair, pinned: Pinned) -> int:
+    """Add a change to the sum of two checksums: of the changes since the compaction, and of the newest values.
 
-    So the sum is that of the newest versions, whether or not a compaction has removed the older ones.
+    For the latter, the replaced value is subtracted. So it is the same whether or not a compaction has removed that.
     """
-    version = decode_pair(row[1]).version
+    checksum, version = change_checksum(*row), decode_pair(row[1]).version
+    if row[0] >= first_uncompacted:
+        crc += checksum
     if version:
-        crc += _add_row(0, row, pinned)
+        crc += checksum
     if version != 1:
         key = b"h" + linked_change(row[1])
-        crc -= sum([_add_row(0, replaced, pinned) for replaced in pinned.scan(key, key + b"\0")])
-    return crc % (1 << 32)
+        crc -= sum([change_checksum(*replaced) for replaced in pinned.scan(key, key + b"\0")])
+    return crc % CHECKSUM_MODULUS

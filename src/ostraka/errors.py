@@ -201,7 +201,18 @@ class MissingEntries(Corruption):
 
 
 class NewerFormat(StorageError):
-    """A newer version of Ostraka has written the data. Nothing was changed."""
+    """A newer version of Ostraka, or one that was never released, has written the data. Nothing was changed."""
+
+
+def unreleased_format(found: str) -> NewerFormat:
+    """The refusal of data that only a build between two releases can have written.
+
+    :meta private:
+    """
+    return NewerFormat(
+        f"{found}, and no release of Ostraka writes such data: start the build that wrote it, save a backup, and "
+        "restore that with this version; nothing was changed"
+    )
 
 
 class Removed(StorageError):

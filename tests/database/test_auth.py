@@ -42,7 +42,7 @@ class Store(LocalDatabase):
 
     def __init__(self) -> None:
         super().__init__(DictTable())
-        setup: list[c.Command] = [c.ClusterVersion(2), c.UserAdd("root", b"hash"), c.UserGrantRole("root", "root")]
+        setup: list[c.Command] = [c.ClusterVersion(11), c.UserAdd("root", b"hash"), c.UserGrantRole("root", "root")]
         setup += [c.RoleAdd("r1"), c.RoleAdd("r2"), c.UserAdd("u", b"hash")]
         setup += [c.RoleGrantPermission(role, permission) for role, permission in GRANTS]
         setup += [c.UserGrantRole("u", "r1"), c.UserGrantRole("u", "r2"), c.AuthEnable()]
@@ -151,8 +151,6 @@ def test_permissions_are_checked_before_space() -> None:
 def test_a_role_has_separate_permissions_for_each_keyspace() -> None:
     store = Store()
     grant = c.InKeyspace("orders", c.RoleGrantPermission("r1", c.Permission(b"k", b"m", BOTH)))
-    assert store.as_user("root", grant) == errors.UNKNOWN_COMMAND, "an older member does not know this command"
-    store.do(c.ClusterVersion(4))
     assert store.as_user("u", grant) == errors.PERMISSION_DENIED
     assert store.as_user("root", grant).code == c.Code.NOT_FOUND, "there is no such keyspace"
     store.do(c.InitialMembers(((1, ("u",)),)))
@@ -191,7 +189,7 @@ def test_random_commands_equal_the_reference_model(seed: int) -> None:
     """Random commands of random users, with changes of permissions between them. Some repeat an earlier request."""
     dice, store, replay = Random(seed), LocalDatabase(DictTable()), Replay()
     requests = [
-        Request(c.encode(command)) for command in (c.RegisterSession(1), c.ClusterVersion(2), c.UserAdd("root"))
+        Request(c.encode(command)) for command in (c.RegisterSession(1), c.ClusterVersion(11), c.UserAdd("root"))
     ]
     sessions, seen = [0, 0], set[str]()
     for index in range(1, 250):
@@ -310,14 +308,16 @@ def test_a_user_has_a_limited_number_of_tokens(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_older_members_would_not_know_the_commands() -> None:
-    """Below cluster version 2, the commands are refused as unknown, like by a member of version 1."""
+    """Below cluster version 11, the commands are refused as unknown, like by a member of version 1."""
     store = LocalDatabase(DictTable())
+    grant = c.InKeyspace("orders", c.RoleGrantPermission("r1", c.Permission(b"k")))
+    assert store.do(grant) == store.do(c.DeleteKeyspace("orders")) == errors.UNKNOWN_COMMAND
     for command in (c.UserAdd("root"), c.ForUser("", 0, c.Put(b"k")), c.ForServer(c.Compact(1)), c.TokenExpire(())):
         assert store.do(command) == errors.UNKNOWN_COMMAND
     assert not store.table.rows
     auth: AuthState = store.database.read(ReadAuth(), store.table)
     assert auth.unavailable == errors.NO_USERS_YET
-    store.do(c.ClusterVersion(2))
+    store.do(c.ClusterVersion(11))
     assert auth.unavailable is None and store.do(c.UserAdd("root")) == c.AuthDone(1)
 
 

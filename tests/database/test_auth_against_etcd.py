@@ -63,7 +63,7 @@ def is_invalid_grant(command: c.Command) -> bool:
 @pytest.mark.process
 def test_users_and_permissions_are_those_of_etcd(channel: grpc.Channel) -> None:
     dice, store, seen = Random(3), LocalDatabase(DictTable()), set[str]()
-    store.do(c.ClusterVersion(2))
+    store.do(c.ClusterVersion(11))
     auth: AuthState = store.database.read(ReadAuth(), store.table)
     for number in range(700):
         name = dice.choice(["root", "ann", "ann", "bob", ""])

@@ -18,7 +18,7 @@ SET = ValueType.ADD_WINS_SET
 @pytest.fixture
 def store() -> LocalDatabase:
     store = LocalDatabase(DictTable())
-    store.do(c.ClusterVersion(4))
+    store.do(c.ClusterVersion(11))
     store.do(c.InitialMembers(((1, ("u",)), (2, ("v",)), (3, ("w",)))))
     return store
 
@@ -90,8 +90,7 @@ def test_no_bucket_is_created_before_all_members_know_the_command_or_without_spa
     store.do(c.Alarm(1, True))
     assert create(store) == error_messages.NO_SPACE
     old = LocalDatabase(DictTable())
-    old.do(c.ClusterVersion(3))
-    assert create(old) == error_messages.UNKNOWN_COMMAND
+    assert create(old) == old.do(c.SetSessionKey(b"early")) == error_messages.UNKNOWN_COMMAND
 
 
 def test_the_number_of_buckets_is_limited(store, monkeypatch) -> None:
@@ -102,8 +101,6 @@ def test_the_number_of_buckets_is_limited(store, monkeypatch) -> None:
 
 
 def test_the_key_of_sessions_is_set_once(store) -> None:
-    assert store.do(c.SetSessionKey(b"early")) == error_messages.UNKNOWN_COMMAND, "older members don't know it"
-    store.do(c.ClusterVersion(5))
     for key in (b"first", b"second"):
         assert store.do(c.SetSessionKey(key)) == c.Done()
     create(store)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages
 from ostraka.database.keyspaces import MAX_GROUPS, MAX_SPLITS
 from ostraka.database.machine import Database
+from ostraka.database.names import KEYSPACE_ROWS
 from ostraka.database.users import ReadAuth
+from ostraka.errors import NewerFormat
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
@@ -17,7 +20,7 @@ from .local_database import LocalDatabase
 @pytest.fixture
 def store() -> LocalDatabase:
     store = LocalDatabase(DictTable())
-    store.do(c.ClusterVersion(3))
+    store.do(c.ClusterVersion(11))
     store.do(c.InitialMembers(((1, ("u",)), (2, ("v",)))))
     return store
 
@@ -62,11 +65,9 @@ def test_a_refusal_names_the_cause_and_the_next_step(store, command, reason) -> 
     assert len(store.database.read(c.ListKeyspaces(), store.table)) == 1
 
 
-@pytest.mark.parametrize(("version", "others"), [(3, 2), (6, 2), (7, 1)])
-def test_all_groups_of_the_limit_can_be_used(store, version, others) -> None:
-    store.do(c.ClusterVersion(version))
-    assert f"there is room for {MAX_GROUPS - others}" in create(store, data_groups=MAX_GROUPS - others + 1).message
-    assert isinstance(create(store, data_groups=MAX_GROUPS - others), c.KeyspaceCreated)
+def test_all_groups_of_the_limit_can_be_used(store) -> None:
+    assert f"there is room for {MAX_GROUPS - 1}" in create(store, data_groups=MAX_GROUPS).message
+    assert isinstance(create(store, data_groups=MAX_GROUPS - 1), c.KeyspaceCreated)
     assert "there is room for 0" in create(store, "b", 1).message
 
 
@@ -74,26 +75,28 @@ def test_no_keyspace_is_created_before_all_members_know_the_command_or_without_s
     store.do(c.Alarm(1, True))
     assert create(store) == error_messages.NO_SPACE
     old = LocalDatabase(DictTable())
-    old.do(c.ClusterVersion(2))
     assert create(old) == error_messages.UNKNOWN_COMMAND
 
 
+def test_a_ledger_without_keys_is_refused(store) -> None:
+    store.table.put(KEYSPACE_ROWS[0] + bytes(8), msgspec.msgpack.encode(c.Keyspace("old", 1, 2, (3, 4), (), (1,))))
+    with pytest.raises(NewerFormat, match="'old' holds no keys, and no release"):
+        Database(store.table)
+
+
 def test_ids_of_a_deleted_keyspace_are_never_used_again(store) -> None:
-    assert store.do(c.DeleteKeyspace("orders")) == error_messages.UNKNOWN_COMMAND, "an older member does not know it"
-    store.do(c.ClusterVersion(4))
     create(store, "a"), create(store, "b")
     assert store.database.read(c.ListDeletedGroups(), store.table) == ()
-    for name, deleted in (("b", (5, 6, 7)), ("a", (2, 3, 4, 5, 6, 7))):
+    for name, deleted in (("b", (4, 5)), ("a", (2, 3, 4, 5))):
         assert store.do(c.DeleteKeyspace(name)) == c.Done()
         store.database = Database(store.table)
         assert store.database.read(c.ListDeletedGroups(), store.table) == deleted
     assert store.do(c.DeleteKeyspace("a")).code == c.Code.NOT_FOUND
     again = create(store, "a").keyspace
-    assert (again.number, again.groups) == (3, (8, 9, 10))
+    assert (again.number, again.groups) == (3, (6, 7))
 
 
 def test_a_new_keyspace_has_no_permissions_of_a_deleted_one_with_its_name(store) -> None:
-    store.do(c.ClusterVersion(4))
     permission = c.Permission(b"k")
     for command in (c.RoleAdd("r"), c.UserAdd("u"), c.UserGrantRole("u", "r")):
         store.do(command)

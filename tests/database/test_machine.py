@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -19,6 +20,7 @@ from ostraka.database import error_messages
 from ostraka.database.alarms import MAX_ALARMS, AlarmKind
 from ostraka.database.digest import digest_of
 from ostraka.database.machine import Database
+from ostraka.database.state import STATE_KEY, DatabaseState
 from ostraka.errors import NewerFormat
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import SECOND, Index
@@ -41,7 +43,7 @@ def random_command(dice: Random) -> c.Command:
             c.Range(key, end, dice.randrange(3), dice.randrange(20)),
             c.RegisterSession(dice.getrandbits(64)),
             c.Publish(dice.choice((ALICE, BOB)), dice.randrange(2)),
-            c.ClusterVersion(min(dice.randrange(9), c.COMMAND_VERSION)),
+            c.ClusterVersion(dice.choice(c.RELEASED_VERSIONS)),
             c.Txn(
                 (c.Compare(key, end, dice.randrange(5), dice.randrange(4), 2),), (c.Put(key),), (c.DeleteRange(end),)
             ),
@@ -245,10 +247,9 @@ def test_a_member_that_has_left_is_forgotten_once_it_is_in_no_configuration() ->
 
 def test_the_cluster_version_never_goes_back() -> None:
     store = LocalDatabase(DictTable())
-    store.database.version = 3
-    for version in (3, 2):
+    for version in (12, 11):
         assert store.do(c.ClusterVersion(version)) == c.Done()
-    assert store.database.read(c.ReadStatus(), store.table) == c.DatabaseStatus(1, -1, 3)
+    assert store.database.read(c.ReadStatus(), store.table) == c.DatabaseStatus(1, -1, 12)
 
 
 def test_a_member_stops_if_the_cluster_version_is_newer_than_its_own() -> None:
@@ -262,6 +263,16 @@ def test_a_member_stops_if_the_cluster_version_is_newer_than_its_own() -> None:
     newer.do(c.ClusterVersion(following))
     with pytest.raises(NewerFormat):
         Database(newer.table)
+
+
+@pytest.mark.parametrize("version", [2, 10])
+def test_a_cluster_version_of_no_release_is_refused(version: int) -> None:
+    store, expected = LocalDatabase(DictTable()), f"version {version} of its commands, and no release"
+    with pytest.raises(NewerFormat, match=expected):
+        store.do(c.ClusterVersion(version))
+    assert not store.table.rows
+    with pytest.raises(NewerFormat, match=expected):
+        Database(DictTable({STATE_KEY: msgspec.msgpack.encode(DatabaseState(cluster_version=version))}))
 
 
 def test_a_members_version_is_stored_until_it_is_removed() -> None:
@@ -357,7 +368,7 @@ def test_an_alarm_of_a_comparison_is_raised_once_and_refuses_all_writes() -> Non
     driver = LocalDatabase(DictTable())
     put, corrupt = c.Put(b"a", b"1"), c.SetAlarm(0, AlarmKind.CORRUPT, True, check=5)
     assert driver.do(corrupt) == error_messages.UNKNOWN_COMMAND, "older members don't know it"
-    driver.do(c.ClusterVersion(2))
+    driver.do(c.ClusterVersion(11))
     driver.do(c.LeaseGrant(1, 1))
     driver.do(corrupt)
     driver.database = Database(driver.table)

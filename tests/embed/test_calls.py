@@ -35,7 +35,7 @@ class Program:
 
 @pytest.fixture
 def program(monkeypatch):
-    monkeypatch.setattr(calls, "COMMAND_VERSION_NEEDED", 0)
+    monkeypatch.setattr(calls, "VERSION_11", 0)
     with closing(new_event_loop()) as loop:
         yield Program(loop)
 

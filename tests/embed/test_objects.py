@@ -10,7 +10,7 @@ from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
 from ostraka.embed import objects as objects_module
 from ostraka.embed.definition import Definition, encode
-from ostraka.embed.objects import LONG_JOURNAL_VERSION, ReplicatedObjects, decode_replies
+from ostraka.embed.objects import ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError, NewerFormat
 from tests.database.dict_table import DictTable
 from tests.embed.machines import Counter, Groups, Notes
@@ -31,7 +31,7 @@ def call(objects, name, method, *arguments, version=COMMAND_VERSION):
 call.index = 0
 
 
-@pytest.mark.parametrize(("version", "longest"), [(LONG_JOURNAL_VERSION - 1, 20), (LONG_JOURNAL_VERSION, 54)])
+@pytest.mark.parametrize(("version", "longest"), [(1, 20), (11, 54)])
 def test_a_restart_at_any_time_gives_the_same_state(version, longest):
     table = DictTable()
     lengths = set()
@@ -55,7 +55,7 @@ def test_a_smaller_checkpoint_replaces_all_rows_of_the_last_one(restarts, monkey
     objects = load(table, Notes, checkpoint_bytes=1)
     numbers = set()
     for note in ("x" * 100, *[""] * 30):
-        call(objects, "Notes", "write", "one", note, version=LONG_JOURNAL_VERSION - 1)
+        call(objects, "Notes", "write", "one", note, version=1)
         again = load(table, Notes, checkpoint_bytes=1)
         assert again.objects["Notes"].value.notes == {"one": note}
         objects = again if restarts else objects

@@ -22,7 +22,7 @@ import pytest
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, encode
-from ostraka.embed.objects import EXACT, EXACT_VERSION, ReplicatedObjects, decode_replies
+from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError
 from ostraka.model.tagged import decode_tagged
 from tests.database.dict_table import DictTable
@@ -43,7 +43,7 @@ class Replica:
         return self.value
 
     def call(self, method, *arguments):
-        mark = EXACT if self.version >= EXACT_VERSION else b""
+        mark = EXACT if self.version >= 12 else b""
         replies = decode_replies(self.objects.execute(mark + encode([(f"it.{method}", arguments)])))
         self.index += 1
         self.objects.end_entry(self.index, self.version)
@@ -167,7 +167,7 @@ def test_the_journal_keeps_an_object_that_can_not_be_stored(caplog):
 
 
 def test_a_change_that_old_members_force_is_reported_at_once(caplog):
-    Replica(Box, 1000, EXACT_VERSION - 1).call("keep", "set")
+    Replica(Box, 1000, 11).call("keep", "set")
     assert "Box.anything changes when it is stored" in caplog.text
 
 
@@ -223,7 +223,7 @@ def test_stored_bytes_build_only_data(name):
 
 
 def test_an_argument_of_an_old_log_may_be_as_deep_as_the_stack():
-    replica = Replica(Box, version=EXACT_VERSION - 1)
+    replica = Replica(Box, version=11)
     replica.objects.execute(b"\x91\x92" + encode("it.append") + b"\x91" * 990 + b"\x90")
     assert replica.call("fail").type == "ValueError"
     assert len(replica.value.anything["items"]) == 2

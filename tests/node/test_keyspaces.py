@@ -253,15 +253,6 @@ def test_a_deleted_keyspace_ends_on_all_nodes_and_its_name_can_be_used_again(clu
         assert cluster.get(number, b"a") == b"new" and gone(node, first.groups) and not node.failures
 
 
-def test_a_keyspace_from_before_command_version_6_has_a_ledger_without_keys():
-    cluster = Cluster(version=5)
-    keyspace = cluster.create()
-    assert keyspace.ledger not in keyspace.data
-    for key in (b"a", b"z"):
-        cluster.put(1, key, b"1")
-        assert cluster.get(2, key) == b"1"
-
-
 def test_a_node_that_died_during_a_deletion_completes_it(cluster):
     """It has the row that says so, and still has the groups' states and logs."""
     keyspace = cluster.create()

@@ -35,7 +35,7 @@ DELETE = etcd.BucketChangeRequest(bucket="cart", key=b"k", operation=etcd.Bucket
 def world():
     world = World()
     peers = ((ME, ("http://127.0.0.1:1",)), (OTHER, ("http://127.0.0.1:2",)))
-    for command in (InitialMembers(peers), ClusterVersion(4)):
+    for command in (InitialMembers(peers), ClusterVersion(11)):
         world.group.propose(Request(encode(command)), lambda reply, error: None)
     world.group.decide()
     world.asked = []

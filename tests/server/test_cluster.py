@@ -391,7 +391,7 @@ def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog,
         attempts.append(None)
         raise StorageError("no space")
 
-    monkeypatch.setattr(member_lifecycle, "NEWEST_TABLE_VERSION", 0)
+    monkeypatch.setattr(member_lifecycle, "VERSION_11", 0)
     monkeypatch.setattr(world.host.store, "use_newest_format", fail)
     lifecycle = roster(world, ME)
     lifecycle.start()

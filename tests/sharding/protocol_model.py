@@ -5,7 +5,7 @@
     python -m tests.sharding.protocol_model mutants          # breaks one rule at a time, which must lead to an error
     python -m tests.sharding.protocol_model mutants latch    # only mutants with this word, and how they fail
 
-In worlds whose name ends with `+`, the ledger is also data group 0, as in new keyspaces. In the others it has no keys.
+In worlds whose name ends with `+`, the ledger is also data group 0. In the others, no transaction uses its keys.
 
 A state consists of plain tuples. `steps` yields all that may happen next, and a breadth-first search visits every state
 once. Some faults need no code of their own:

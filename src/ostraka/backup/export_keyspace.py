@@ -42,7 +42,7 @@ class KeyspaceState:
         self._table: Final = table_of
         self._timestamp: Final = timestamp
         rows = self._table(ledger).scan
-        ranges = [*rows(b"lo", b"lp")] or [*rows(b"o", b"p")]  # The rows of a `LedgerShard`, or of a `Ledger`.
+        ranges = [*rows(b"lo", b"lp")]  # The range map of a `LedgerShard`.
         if not ranges and timestamp > 1:
             raise StorageError("the keyspace was deleted while the backup began")
         self._ranges: Final = [msgspec.msgpack.decode(row, type=OwnedRange) for _, row in ranges]

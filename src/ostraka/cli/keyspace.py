@@ -262,9 +262,7 @@ def _status_lines(reply: Any) -> list[object]:
     """A line for each group, followed by the lines of its ranges."""
     lines: list[object] = [f"keyspace {reply.keyspace.name}, revision {reply.header.revision}"]
     for group in reply.groups:
-        role = "ledger" if group.ledger else "data"
-        if group.ledger and reply.keyspace.data_groups == len(reply.groups):
-            role = "ledger and data"
+        role = "ledger and data" if group.ledger else "data"
         leader = f"leader {group.leader:x}" if group.leader else "no leader"
         lines.append(f"group {group.id}: {role}, {leader}")
         for each in reply.ranges:

@@ -87,7 +87,6 @@ class AuthState:
         row = table.get(_STATE_KEY)
         self.enabled, self.revision = (False, 1) if row is None else _decode_state(row)
         self.unavailable: Failure | None = None  # The reason why no user, role or token can be changed now.
-        self.covers_keyspaces = False  # True if all members know permissions for sharded keyspaces.
         self._users = {user.name: user for user in (_decode_user(row) for _, row in table.scan(b"uu", b"uv"))}
         self._roles = {role.name: role for role in (_decode_role(row) for _, row in table.scan(b"ur", b"us"))}
         self._granted: dict[tuple[str, PermissionKind, str], KeyRanges] = {}  # The cache of `_keys_of`.
@@ -97,10 +96,9 @@ class AuthState:
     def version(self) -> int:
         """The version of all users and roles, which never decreases. It is odd while auth is enabled.
 
-        The auth revision is not enough, since it does not rise when auth is enabled. 0: there never was a user, or a
-        member does not know permissions for keyspaces yet.
+        The auth revision is not enough, since it does not rise when auth is enabled. 0: there never was a user.
         """
-        return 2 * self.revision + self.enabled if self.covers_keyspaces and self.revision > 1 else 0
+        return 2 * self.revision + self.enabled if self.revision > 1 else 0
 
     # ---- Queries -----------------------------------------------------------------------------------------------------
 
@@ -421,7 +419,7 @@ class AuthState:
 
     def _store_role(self, role: Role) -> None:
         self._roles[role.name] = role
-        # Without permissions for other keyspaces, the row is the same as before version 4.
+        # Without permissions for other keyspaces, the row has no field for them.
         self._table.put(_role_key(role.name), _encode(role if role.in_keyspaces else (role.name, role.permissions)))
 
     def _changed(self) -> None:

@@ -22,10 +22,15 @@ from ostraka.model.buckets import Bucket, Ring, ValueType
 from ostraka.model.ids import ClusterTime, GroupId, NodeId
 from ostraka.model.machine import Change
 
-COMMAND_VERSION: Final = 12
-"""The version of the replicated formats: commands, replies and rows. Each new kind of these increases it. Older members
-can't execute a new kind, so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
+VERSION_11: Final = 11
+"""Adds users, corruption checks, sharded keyspaces, buckets, replicated objects, and the newest format of the table."""
+VERSION_12: Final = 12
+"""Adds limits of results, revisions after a restore, and more: see docs/upgrades.md."""
+COMMAND_VERSION: Final = VERSION_12
+"""The version of the replicated formats: commands, replies and rows. Older members can't execute a new kind of these,
+so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
 """
+RELEASED_VERSIONS: Final = (1, VERSION_11, VERSION_12)
 
 MAX_RAISED_REVISION: Final = 1 << 62
 """The highest revision to which a restore may raise a keyspace. Revisions must stay below 2^63."""
@@ -90,8 +95,8 @@ class Permission(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_
 class Keyspace(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """A sharded keyspace and its consensus groups.
 
-    Its first ranges: `splits` cut all keys into ranges, and range i belongs to the group `data[i % len(data)]`. If the
-    cluster had command version 6 when the keyspace was created, the ledger is also the first data group.
+    Its first ranges: `splits` cut all keys into ranges, and range i belongs to the group `data[i % len(data)]`. The
+    ledger is also the first data group.
     """
 
     name: str
@@ -104,7 +109,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_un
     @property
     def groups(self) -> tuple[GroupId, ...]:
         """All its groups, the ledger first."""
-        return tuple(dict.fromkeys((self.ledger, *self.data)))
+        return self.data
 
 
 # ---- Commands -------------------------------------------------------------------------------------------------------
@@ -296,7 +301,7 @@ class Alarm(Command, frozen=True, tag=20):
     raised: bool
 
 
-# The following commands exist since version 2 (commit 2612f77).
+# The following commands exist since version 11, unless they name another one.
 
 
 class AuthEnable(Command, frozen=True, tag=22):
@@ -412,9 +417,6 @@ AuthCommand = (
 """A command of etcd's Auth service."""
 
 
-# The following commands exist since version 4.
-
-
 class DeleteKeyspace(Command, frozen=True, tag=55):
     """Delete a sharded keyspace with all its keys, and the permissions for it. Error: it doesn't exist."""
 
@@ -485,9 +487,6 @@ class ReportHash(Command, frozen=True, tag=42):
     hash: Unsigned
 
 
-# The following command exists since version 3 (commit 83002b0).
-
-
 class CreateKeyspace(Command, frozen=True, tag=50):
     """Create a sharded keyspace with this number of data groups. `splits`: see `Keyspace`.
 
@@ -499,9 +498,6 @@ class CreateKeyspace(Command, frozen=True, tag=50):
     data_groups: Unsigned
     splits: tuple[bytes, ...]
     voters: tuple[Unsigned, ...]  # The cluster's voters, as the proposer knows them.
-
-
-# The following commands exist since version 4.
 
 
 class CreateBucket(Command, frozen=True, tag=51):
@@ -537,7 +533,7 @@ class ChangeRing(Command, frozen=True, tag=53):
 
 
 class SetSessionKey(Command, frozen=True, tag=61):
-    """Store the key with which members sign the sessions of buckets, unless there is one. It exists since version 5."""
+    """Store the key with which members sign the sessions of buckets, unless there is one."""
 
     key: bytes
 

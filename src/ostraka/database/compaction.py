@@ -27,8 +27,6 @@ from ostraka.model.machine import TableView
 MAX_SWEEP_BYTES: Final = 2 << 20
 """Maximum size of the changes that one step reads, in bytes. Large changes take longer."""
 
-CHECKSUM_VERSION: Final = 12
-"""The first cluster version in which a compaction stores its `LastCompaction`."""
 
 CHECKSUM_MODULUS: Final = 1 << 32
 

@@ -26,6 +26,7 @@ from ostraka.database.commands import (
 from ostraka.database.digest import TrackedTable
 from ostraka.database.members import MembershipStatus, address_of
 from ostraka.database.names import KEYSPACE_ROWS, name_error
+from ostraka.errors import unreleased_format
 from ostraka.model.ids import DEFAULT_GROUP, GroupId
 from ostraka.model.machine import Table
 
@@ -62,20 +63,22 @@ def unknown(name: str) -> Failure:
     return _refusal(f"there is no sharded keyspace {name[:80]!r}", Code.NOT_FOUND)
 
 
-def create(version: int, table: TrackedTable, command: CreateKeyspace) -> KeyspaceCreated | Failure:
-    """Create a keyspace. Its groups get the next free ids.
+def require_released(table: Table) -> None:
+    """Raise NewerFormat if a keyspace has a layout that no release creates."""
+    for each in known(table):
+        if each.ledger not in each.data:
+            raise unreleased_format(f"the ledger of the keyspace {each.name!r} holds no keys")
 
-    `version`: the cluster's command version. Since version 6, the ledger is also the first data group, so that
-    transactions need fewer log entries. Only since version 7, it counts as one group.
-    """
+
+def create(table: TrackedTable, command: CreateKeyspace) -> KeyspaceCreated | Failure:
+    """Create a keyspace. Its groups get the next free ids. The first one is also the ledger."""
     present = known(table.table)
     last_number, last = _last_ids(table.table)
-    if refused := _error(table.table, command, present, 1 if version < 7 else 0):
+    if refused := _error(table.table, command, present):
         return refused
-    first = last + 1 if version >= 6 else last + 2
-    data = tuple(range(first, first + command.data_groups))
+    data = tuple(range(last + 1, last + 1 + command.data_groups))
     number = last_number + 1
-    keyspace = Keyspace(command.name, number, last + 1, data, command.splits, tuple(sorted({*command.voters})))
+    keyspace = Keyspace(command.name, number, data[0], data, command.splits, tuple(sorted({*command.voters})))
     table.put(KEYSPACE_ROWS[0] + number.to_bytes(8, "big"), _encode(keyspace))
     return KeyspaceCreated(keyspace)
 
@@ -107,14 +110,14 @@ def _last_ids(table: Table) -> tuple[int, GroupId]:
     return max([number, *[each.number for each in present]]), max([group, *groups])
 
 
-def _error(table: Table, command: CreateKeyspace, present: tuple[Keyspace, ...], ledgers: int) -> Failure | None:
-    """The reason why this keyspace can't be created, or None. `ledgers`: its groups that count besides data groups."""
+def _error(table: Table, command: CreateKeyspace, present: tuple[Keyspace, ...]) -> Failure | None:
+    """The reason why this keyspace can't be created, or None."""
     name, splits = command.name, command.splits
     if refused := name_error(table, "keyspace", name):
         return refused
     if not command.data_groups:
         return _refusal("a sharded keyspace needs data groups: request at least one")
-    groups = 1 + ledgers + sum(len(each.groups) for each in present)
+    groups = 1 + sum(len(each.groups) for each in present)
     if groups + command.data_groups > MAX_GROUPS:
         free = max(0, MAX_GROUPS - groups)
         return _refusal(

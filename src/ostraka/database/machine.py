@@ -20,6 +20,9 @@ from ostraka.database.alarms import AlarmKind, Alarms
 from ostraka.database.auth import AuthState
 from ostraka.database.commands import (
     COMMAND_VERSION,
+    RELEASED_VERSIONS,
+    VERSION_11,
+    VERSION_12,
     AddMember,
     Alarm,
     AlarmSet,
@@ -107,7 +110,7 @@ from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
 from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState, decode_state
 from ostraka.database.users import NOBODY, Caller, ReadAuth
-from ostraka.errors import NewerFormat
+from ostraka.errors import NewerFormat, unreleased_format
 from ostraka.model.ids import SECOND, ClusterTime, NodeId
 from ostraka.model.machine import Application, Change, Outcome, Table
 from ostraka.model.pieces import digest_of_pieces
@@ -132,7 +135,7 @@ _Change: Final = Change
 _PutDone: Final = PutDone
 
 _Execute = Callable[[Any], Reply]
-_SINCE_VERSION_2: Final[tuple[type[Command], ...]] = (
+_SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
     *get_args(AuthCommand),
     TokenCreate,
     TokenRenew,
@@ -142,10 +145,13 @@ _SINCE_VERSION_2: Final[tuple[type[Command], ...]] = (
     SetAlarm,
     CompareStates,
     ReportHash,
+    CreateKeyspace,
+    DeleteKeyspace,
+    CreateBucket,
+    DeleteBucket,
+    ChangeRing,
+    SetSessionKey,
 )
-_SINCE_VERSION_3: Final[tuple[type[Command], ...]] = (CreateKeyspace,)
-_SINCE_VERSION_4: Final[tuple[type[Command], ...]] = (CreateBucket, DeleteBucket, ChangeRing, DeleteKeyspace)
-_SINCE_VERSION_5: Final[tuple[type[Command], ...]] = (SetSessionKey,)
 _SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (DeleteClosedKeyspace, RaiseRevision)
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
@@ -205,7 +211,7 @@ class Database:
             TokenExpire: self._expire_tokens,
             ForUser: self._execute_for_user,
             ForServer: self._execute_for_server,
-            CreateKeyspace: self._create_keyspace,
+            CreateKeyspace: partial(self._create, keyspaces.create),
             CreateBucket: partial(self._create, buckets.create),
             DeleteBucket: partial(self._notify_if_done, buckets.delete),
             ChangeRing: partial(self._notify_if_done, buckets.change_ring),
@@ -223,6 +229,7 @@ class Database:
         row = table.get(STATE_KEY)
         self._state = DatabaseState() if row is None else decode_state(row)
         self._require_supported(self._state.cluster_version)
+        keyspaces.require_released(table)
         self._sessions, self._digest = Sessions(self._tracked), StateDigest(self._tracked)
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
         self._alarms = Alarms(self._tracked)
@@ -244,7 +251,7 @@ class Database:
         before = encode(self._state)
         self._index, self._position, self._changes, self._now = entry.index, 0, [], entry.stamp
         self._notices = []
-        self._budget = budget = ResultBudget(self._state.cluster_version >= results.STRICT_VERSION)
+        self._budget = budget = ResultBudget(self._state.cluster_version >= VERSION_12)
         replies: list[list[bytes]] = []
         for batch in entry.batches:
             try:
@@ -421,7 +428,7 @@ class Database:
 
     def _size_error(self, query: CheckSize) -> Failure | None:
         state = self._state
-        if state.cluster_version >= results.STRICT_VERSION:
+        if state.cluster_version >= VERSION_12:
             return None
         if query.client and not self._sessions.is_new(query.client, query.number):
             return None
@@ -449,7 +456,7 @@ class Database:
         self._read_previous_values()
         start = compaction.sweep_start(state.compact_revision)
         state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
-        if state.cluster_version >= compaction.CHECKSUM_VERSION:
+        if state.cluster_version >= VERSION_12:
             compaction.record(self._tracked, LastCompaction(state.compact_revision))
         state.compact_revision = command.revision
         return CompactDone(state.revision)
@@ -603,9 +610,6 @@ class Database:
             return error_messages.CORRUPT
         return error_messages.NO_SPACE if self._is_full() else self._notify_if_done(create, command)
 
-    def _create_keyspace(self, command: CreateKeyspace) -> Reply:
-        return self._create(partial(keyspaces.create, self._state.cluster_version), command)
-
     def _notify_if_done(self, execute: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
         """Execute a command about keyspaces or buckets, and pass it to the observers of the log if it has succeeded."""
         reply = execute(self._tracked, command)
@@ -660,9 +664,8 @@ class Database:
         clients[LeaseGrant] = self._refuse_for_space if full else self._grant
         clients[Txn] = self._refuse_txn_with_puts if full else self._txn
         clients |= {DeleteRange: self._delete_range, Compact: self._compact, LeaseRevoke: self._revoke}
-        self._auth.covers_keyspaces = self._state.cluster_version >= 4
-        covers = self._auth.covers_keyspaces
-        clients[InKeyspace] = self._change_permissions_in_keyspace if covers else self._refuse_unknown
+        is_first_version = self._state.cluster_version < VERSION_11
+        clients[InKeyspace] = self._refuse_unknown if is_first_version else self._change_permissions_in_keyspace
         if self._alarms.has(AlarmKind.CORRUPT):
             clients |= dict.fromkeys((Put, DeleteRange, Compact, LeaseGrant, LeaseRevoke), self._refuse_as_corrupt)
             clients[Txn] = self._refuse_txn_as_corrupt
@@ -672,20 +675,14 @@ class Database:
         if self._auth.enabled:
             self._commands |= dict.fromkeys(clients, partial(self._execute_for, NOBODY))
         self._auth.unavailable = None
-        if self._state.cluster_version < 2:  # Older members may not know the newer commands.
-            self._commands |= dict.fromkeys(_SINCE_VERSION_2, self._refuse_unknown)
+        if is_first_version:  # Older members may not know the newer commands.
+            self._commands |= dict.fromkeys(_SINCE_VERSION_11, self._refuse_unknown)
             self._auth.unavailable = (
                 error_messages.NO_USERS_WITH_PBFT if self._certified else error_messages.NO_USERS_YET
             )
-        if self._state.cluster_version < 3:
-            self._commands |= dict.fromkeys(_SINCE_VERSION_3, self._refuse_unknown)
-        if self._state.cluster_version < 4:
-            self._commands |= dict.fromkeys(_SINCE_VERSION_4, self._refuse_unknown)
             if not self._certified:  # PBFT clusters stay at version 1.
                 self._commands[Calls] = self._refuse_unknown
-        if self._state.cluster_version < 5:
-            self._commands |= dict.fromkeys(_SINCE_VERSION_5, self._refuse_unknown)
-        if self._state.cluster_version < 12:
+        if self._state.cluster_version < VERSION_12:
             self._commands |= dict.fromkeys(_SINCE_VERSION_12, self._refuse_unknown)
 
     def _refuse_unknown(self, command: Command) -> Reply:
@@ -734,6 +731,8 @@ class Database:
                 f"the cluster has gone on to version {version} of its commands, and this version of Ostraka knows "
                 f"{self.version}: start the newer version; nothing was changed"
             )
+        if 1 < version < COMMAND_VERSION and version not in RELEASED_VERSIONS:
+            raise unreleased_format(f"the cluster has version {version} of its commands")
 
 
 def _user_of(payload: bytes) -> str:

@@ -17,7 +17,6 @@ from ostraka.database.commands import DeleteRange, Failure, Put, Range
 from ostraka.database.etcd_enums import SortTarget
 from ostraka.model.machine import TableView
 
-STRICT_VERSION: Final = 12  # From this cluster version on, a command above the limits is refused.
 MAX_RESULT_BYTES = 64 << 20  # Keys and values in the results of one command.
 MAX_ENTRY_RESULT_BYTES = 128 << 20  # The same for all commands of one log entry.
 MAX_READ_ROWS = 4_000_000  # Rows that the comparisons and ranges of one command go through. A large row counts more.

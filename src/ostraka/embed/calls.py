@@ -19,6 +19,8 @@ from typing import Any, Final, Protocol
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
+    VERSION_11,
+    VERSION_12,
     Calls,
     CallsDone,
     DatabaseStatus,
@@ -30,7 +32,7 @@ from ostraka.database.commands import (
     decode_reply,
 )
 from ostraka.embed.definition import Definition, Method, encode, error_of, failure_of, fits_future
-from ostraka.embed.objects import EXACT, EXACT_VERSION, ReplicatedObjects, decode_replies
+from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.errors import (
     NotExecuted,
     OstrakaError,
@@ -55,7 +57,6 @@ MIN_SPLIT_BYTES: Final = 512 << 10  # From this size on, the calls of one turn a
 MAX_CALL_BYTES: Final = 64 << 20  # Members send one another a request in one frame: see `wire.MAX_FRAME`.
 RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
 ARRAY: Final = b"\xdd"  # Begins a list in msgpack, before its length in four bytes.
-COMMAND_VERSION_NEEDED: Final = 4  # The first command version with `Calls`.
 
 
 class Promise(Protocol):
@@ -114,7 +115,7 @@ class CallQueue:
         self._requests: Final[dict[int, _Request]] = {}  # Unanswered requests by number, the oldest first.
         self._reads: Final[dict[_Request, None]] = {}  # Unanswered reads, the oldest first.
         self._alarm_is_set = False
-        self._is_exact = False  # True once the cluster has `EXACT_VERSION`.
+        self._is_exact = False  # True once the cluster has `VERSION_12`.
 
     def call(self, call: Call) -> None:
         """Let all replicas execute a method. Raises NotExecuted."""
@@ -154,7 +155,7 @@ class CallQueue:
     def is_supported(self) -> bool:
         """True if all members know the command `Calls`. In a new cluster, each of them must first start once."""
         status: DatabaseStatus = self._group.query(ReadStatus())
-        return self._group.certified or status.cluster_version >= COMMAND_VERSION_NEEDED
+        return self._group.certified or status.cluster_version >= VERSION_11
 
     def token(self) -> SessionToken:
         """The position of this replica in the log: all that this program has called or read is before it."""
@@ -219,7 +220,7 @@ class CallQueue:
             self._register()
             return
         if not self._is_exact and not self._group.certified:
-            self._is_exact = self._group.query(ReadStatus()).cluster_version >= EXACT_VERSION
+            self._is_exact = self._group.query(ReadStatus()).cluster_version >= VERSION_12
         head = EXACT + ARRAY if self._is_exact else ARRAY
         calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
         acked = next(iter(self._requests)) - 1

@@ -27,6 +27,7 @@ from zlib import crc32
 
 import msgspec
 
+from ostraka.database.commands import VERSION_11, VERSION_12
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
 from ostraka.embed.state import Snapshot
@@ -36,14 +37,12 @@ from ostraka.model.ids import Index
 CHECKPOINT_BYTES: Final = 256 << 10  # Minimum size of the journal at which a checkpoint is written.
 ROW_BYTES: Final = 256 << 10  # Maximum size of a row of a checkpoint.
 
-LONG_JOURNAL_VERSION: Final = 6  # The first command version with long journals.
 LONG_JOURNAL_RATIO: Final = 8  # The size of a long journal, relative to the checkpoint.
 LONG_JOURNAL_BYTES: Final = 16 << 20  # Maximum size of a long journal. A start repeats its calls in about 0.1 s.
 LONG_JOURNAL_ENTRIES: Final = 1_000  # Maximum log entries in a long journal. A checkpoint deletes a row for each.
 
-EXACT_VERSION: Final = 12  # The first command version in which storing an object never changes it.
 EXACT: Final = b"\xc1"
-"""Begins the lists of calls since `EXACT_VERSION`, so that each call of a journal is repeated by its own rules."""
+"""Begins the lists of calls since `VERSION_12`, so that each call of a journal is repeated by its own rules."""
 
 TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
 MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as this size at least.
@@ -217,15 +216,15 @@ class ReplicatedObjects:
         self._compared.put(_CHECKSUM, self.checksum.to_bytes(4, "big"))
         self._journal_size += len(row)
         if self._is_checkpoint_due(version):
-            self._write_checkpoint(version >= EXACT_VERSION)
+            self._write_checkpoint(version >= VERSION_12)
         elif self._trial_bytes < TRIAL_BYTES:  # Small programs write no checkpoint, and must see their mistakes, too.
             for each in self.objects.values():
-                stored = each.stored(version >= EXACT_VERSION, is_trial=True)
+                stored = each.stored(version >= VERSION_12, is_trial=True)
                 self._trial_bytes += max(len(row), len(stored[0].state) if stored else 0, MIN_TRIAL_BYTES)
 
     def _is_checkpoint_due(self, version: int) -> bool:
         full = max(self._checkpoint_bytes, self._journal_ratio * self._checkpoint_size)
-        if version >= LONG_JOURNAL_VERSION and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
+        if version >= VERSION_11 and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self._checkpoint_size, LONG_JOURNAL_BYTES))
         return self._journal_size >= max(full, self._postponed)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from ostraka.database.commands import CreateKeyspace, Put, ReadStatus, encode
+from ostraka.database.commands import VERSION_11, CreateKeyspace, Put, ReadStatus, encode
 from ostraka.errors import Conflict, OstrakaError
 from ostraka.labs.clients import Clients
 from ostraka.labs.members import Row
@@ -18,7 +18,7 @@ from ostraka.node.keyspaces import OpenKeyspace
 from ostraka.sharding import commands
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.commit_times import CommitTimes
-from ostraka.simulation.workloads.sharded import KEYSPACES_VERSION, Program, Transaction
+from ostraka.simulation.workloads.sharded import Program, Transaction
 
 KEYSPACE: Final = "bank"
 ACCOUNTS: Final = ("alice", "bob")
@@ -58,7 +58,7 @@ class Accounts(Clients):
     def create(self, node: NodeId) -> None:
         """Create the keyspace, as `ostraka keyspace create` does."""
         group = self._world.members[node].group
-        assert group is not None and group.query(ReadStatus()).cluster_version >= KEYSPACES_VERSION
+        assert group is not None and group.query(ReadStatus()).cluster_version >= VERSION_11
         command = CreateKeyspace(KEYSPACE, 1 + len(ACCOUNTS), SPLIT_KEYS, group.meta.members.voters)
         self._world.members[node].post(lambda: group.propose(Request(encode(command)), lambda reply, error: None))
 

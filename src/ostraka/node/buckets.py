@@ -23,6 +23,8 @@ from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketR
 from ostraka.buckets.ring_changes import completed, followed, leave
 from ostraka.database.buckets import size_error
 from ostraka.database.commands import (
+    VERSION_11,
+    VERSION_12,
     ChangeRing,
     CreateBucket,
     DeleteBucket,
@@ -52,8 +54,6 @@ if TYPE_CHECKING:
 MAX_PENDING_REQUESTS = 10_000
 """Maximum number of clients' requests that one member coordinates at a time. More are refused as Overloaded."""
 SESSION_KEY_BYTES: Final = 32
-SESSION_KEY_VERSION: Final = 5  # The first command version with `SetSessionKey`.
-DELTAS_VERSION: Final = 12  # The first command version whose members read the stored deltas of large values.
 MAINTENANCE_INTERVAL: Final[Duration] = SECOND
 """The time between two checks of the ring."""
 TABLE_CACHE_BYTES: Final = 32 << 20  # Maximum size of the cached rows.
@@ -296,7 +296,8 @@ class Buckets:
         assert known.ring is not None, "the first bucket creates the ring, which is never deleted"
         present = [each for each in self._group.meta.members.everyone() if each not in known.ring.lost]
         version = self._group.query(ReadStatus()).cluster_version
-        settings = Configure(known.ring, known.buckets, tuple(present), version >= DELTAS_VERSION)
+        # Older members can't read the stored deltas of large values.
+        settings = Configure(known.ring, known.buckets, tuple(present), version >= VERSION_12)
         if settings != self._configured:
             self._configured = settings
             self._by_name = {each.name: each for each in known.buckets}
@@ -305,7 +306,7 @@ class Buckets:
     def with_session_key(self, then: Callable[[], None]) -> None:
         """Call `then` once there is a key that signs sessions, or if there can't be one yet."""
         version = self._group.query(ReadStatus()).cluster_version
-        if self.session_key or self._make_session_key is None or version < SESSION_KEY_VERSION:
+        if self.session_key or self._make_session_key is None or version < VERSION_11:
             then()
         else:
             command = SetSessionKey(self._make_session_key())

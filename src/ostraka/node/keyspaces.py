@@ -446,7 +446,7 @@ def machines(keyspace: Keyspace, first_revision: Timestamp = 0) -> dict[GroupId,
     owners = [data[place % len(data)] for place in range(len(ranges))]
     owned = [OwnedRange(*keys, _EPOCH, ((0, owner),)) for keys, owner in zip(ranges, owners, strict=True)]
     ledger = partial(Ledger, groups=data, ranges=owned, clock=first_revision or 1)
-    found: dict[GroupId, Callable[[Table], Machine]] = {keyspace.ledger: ledger}
+    found: dict[GroupId, Callable[[Table], Machine]] = {}
     for group in data:
         held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
         shard = partial(Shard, group=group, ranges=held, compacted=first_revision)

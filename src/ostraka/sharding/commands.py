@@ -170,7 +170,7 @@ class RaiseClock(Command, frozen=True, tag=90):
 class RequirePermissions(Command, frozen=True, tag=9):
     """Refuse all transactions whose permissions were checked at an older version of users and roles.
 
-    Reply: `Done`. `version`: see `database.auth.AuthState.version`. Since command version 4 of the cluster.
+    Reply: `Done`. `version`: see `database.auth.AuthState.version`.
     """
 
     version: Unsigned
@@ -179,7 +179,7 @@ class RequirePermissions(Command, frozen=True, tag=9):
 class DecideIfPermitted(Command, frozen=True, tag=10):
     """Execute a `Decide`, unless its permissions were checked at an older version than required.
 
-    Reply: as for `Decide`. Error: the version is too old. A plain `Decide` has version 0. Since command version 4.
+    Reply: as for `Decide`. Error: the version is too old. A plain `Decide` has version 0.
     """
 
     version: Unsigned
@@ -213,7 +213,7 @@ class PrepareAndDecide(Command, frozen=True, tag=11):
     """Check a transaction's part in a ledger that is also a data group, commit the transaction, and write its versions.
 
     Its other groups have prepared it before. The effect is that of `Prepare`, `Decide` and `Resolve` together. Reply:
-    that of `Decide`, or a refusal of `Prepare`. After a refusal, nothing has changed. Since command version 6.
+    that of `Decide`, or a refusal of `Prepare`. After a refusal, nothing has changed.
     """
 
     prepare: Prepare

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from ostraka.database import results
 from ostraka.database.commands import (
     COMMAND_VERSION,
+    VERSION_12,
     CompactDone,
     DeleteRange,
     Failure,
@@ -93,9 +94,6 @@ from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Togeth
 
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
-
-ABORT_REQUEST_VERSION: Final = 12  # The first command version with `AbortRequest`.
-LIMITS_VERSION: Final = 12  # The first command version with `ExecuteWithinLimits`.
 
 
 class Committed(NamedTuple):
@@ -193,7 +191,7 @@ class Gateway:
         txn, first_start, command = execute.txn, execute.first_start, execute.command
         if isinstance(command, Put) and is_plain(command):
             pass  # Its size is that of the request.
-        elif self._version() >= LIMITS_VERSION:
+        elif self._version() >= VERSION_12:
             execute = ExecuteWithinLimits(txn, first_start, command)
         elif (yield Ask(group, execute)) in LIMIT_ERRORS:  # The group would not refuse it, and this replica may lag.
             return (yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start)))
@@ -385,7 +383,7 @@ class Gateway:
         attempt that has its locks already, or that goes to a key's next owner. So the ledger aborts these attempts.
         """
         is_final = isinstance(reply, Changed) and is_one_key(reply.range)
-        if request and not is_final and self._version() >= ABORT_REQUEST_VERSION:
+        if request and not is_final and self._version() >= VERSION_12:
             yield from propose(self.ledger, AbortRequest(request, start))
         found = (yield Ask(self.ledger, ReadRequest(request, first_start))) if request else None
         if isinstance(found, ExecutedBefore):
@@ -461,7 +459,7 @@ class Gateway:
                 if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.
                     yield from wait_for_holder(self.ledger, group, reply, None)
                     return reply
-        # If the ledger is also a data group, it gets its `Prepare` together with the `Decide`, after all other groups.
+        # The ledger gets its `Prepare` together with the `Decide`, after all other groups.
         own = next((command for group, command in commands if group == self.ledger), None)
         if own is not None:
             commands = [each for each in commands if each[0] != self.ledger]

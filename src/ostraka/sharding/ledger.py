@@ -1,6 +1,6 @@
 """The ledger of a sharded keyspace: a state machine that holds the clock, transactions' outcomes, and the range map.
 
-If a keyspace was created with command version 6 or later, its ledger is a `LedgerShard`, which also holds keys.
+The ledger's group runs a `LedgerShard`: a `Ledger` beside the `Shard` of the first data group.
 
 Rows, by their first byte:
     z                     `LedgerState`

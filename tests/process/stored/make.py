@@ -47,7 +47,7 @@ def write(node: Node) -> None:
 
 
 def write_users(node: Node) -> None:
-    """Write a user and a role, which exist since command version 2."""
+    """Write a user and a role."""
     ask(node, "auth/user/add", name="ann", password="secret")
     ask(node, "auth/role/add", name="reader")
     ask(node, "auth/role/grant", name="reader", perm={"permType": "READ", "key": "YQ==", "range_end": "Yg=="})
@@ -55,7 +55,7 @@ def write_users(node: Node) -> None:
 
 
 def write_keyspace(node: Node) -> None:
-    """Create a keyspace with two groups, and write to both. Keyspaces exist since command version 3."""
+    """Create a keyspace with two groups, and write to both."""
     ask(node, "keyspaces/create", name="orders", sharded=True, splits=["bQ=="])  # "m"
     ask(node, "kv/put", "orders", key="YQ==", value="MQ==")  # "a": "1"
     writes = [{"key": "YQ==", "value": "Mg=="}, {"key": "eg==", "value": "Mg=="}]  # "a", "z": "2"
@@ -63,7 +63,7 @@ def write_keyspace(node: Node) -> None:
 
 
 def write_large(node: Node) -> None:
-    """Write a large value, which is stored only once since command version 7."""
+    """Write a large value, which is stored only once."""
     ask(node, "kv/put", key="bGFyZ2U=", value="AAAA" * 10_000)  # "large"
 
 

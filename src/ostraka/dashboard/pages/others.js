@@ -73,12 +73,6 @@ function transactions(groups, member) {
     ], [...found.values()].sort((a, b) => Number(BigInt(a.revision ?? 0) - BigInt(b.revision ?? 0))), "")].filter(Boolean);
 }
 
-/** The purpose of a keyspace's group. The ledger of an older keyspace holds no keys. */
-function purpose(group, keyspace, groups) {
-  if (!group.ledger) return "holds keys";
-  return keyspace.data_groups === groups.length ? "decides the transactions, and holds keys" : "decides the transactions";
-}
-
 async function keyspaces(_, overview) {
   const { keyspaces: found = [] } = await call("keyspaces/list");
   const names = new Map((overview?.members ?? []).map((each) => [each.id, each.name]));
@@ -89,7 +83,7 @@ async function keyspaces(_, overview) {
     element("h2", {}, keyspace.name),
     table([
       ["Group", (each) => each.id, true],
-      ["Purpose", (each) => purpose(each, keyspace, groups)],
+      ["Purpose", (each) => (each.ledger ? "decides the transactions, and holds keys" : "holds keys")],
       ["Leader", (each) => (each.leader ? member(each.leader) : element("span", { class: "bad" }, "none"))],
       ["Ranges", (each) => ranges.filter((range) => range.group === each.id).length, true],
     ], groups, ""),

@@ -224,8 +224,8 @@ class AccessControl:
         for look in self.on_change:
             look()
 
-    def _present_version(self) -> tuple[int, bool, bool]:
-        return self.state.revision, self.state.enabled, self.state.covers_keyspaces
+    def _present_version(self) -> tuple[int, bool]:
+        return self.state.revision, self.state.enabled
 
 
 def refusal_of(failure: Failure) -> Refusal:

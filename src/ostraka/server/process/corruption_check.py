@@ -19,7 +19,16 @@ from typing import Final
 from zlib import crc32
 
 from ostraka.database.alarms import AlarmKind
-from ostraka.database.commands import Command, CompareStates, DatabaseStatus, ReadStatus, ReportHash, SetAlarm, encode
+from ostraka.database.commands import (
+    VERSION_11,
+    Command,
+    CompareStates,
+    DatabaseStatus,
+    ReadStatus,
+    ReportHash,
+    SetAlarm,
+    encode,
+)
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId
 from ostraka.model.machine import Outcome
@@ -34,7 +43,6 @@ PAUSE: Final[Duration] = 3 * MILLISECOND
 """The time between two steps, in which the member serves requests."""
 INITIAL_CHECK_TIMEOUT: Final[Duration] = 60 * SECOND
 """The time after which a member serves clients although its state could not be compared."""
-COMMAND_VERSION_NEEDED: Final = 2  # The first command version with `CompareStates`.
 
 log = logging.getLogger("ostraka.server")
 
@@ -64,7 +72,7 @@ class CorruptionCheck:
         """Call `serve` after this member's state was compared, or at once if no comparison is possible."""
         member = self._member
         status: DatabaseStatus | None = member.query(ReadStatus())
-        if status is None or status.cluster_version < COMMAND_VERSION_NEEDED or self._voters() < 2:
+        if status is None or status.cluster_version < VERSION_11 or self._voters() < 2:
             serve()
             return
         self._on_checked = serve
@@ -95,7 +103,7 @@ class CorruptionCheck:
             due
             and not self._in_progress(now)
             and member.group.role == "leader"
-            and status.cluster_version >= COMMAND_VERSION_NEEDED
+            and status.cluster_version >= VERSION_11
         ):
             self._checked_at, self._compact_revision = now, status.compact_revision
             self._propose(CompareStates())

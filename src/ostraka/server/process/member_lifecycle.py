@@ -18,6 +18,7 @@ from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
 from ostraka.database import error_messages
 from ostraka.database.commands import (
     COMMAND_VERSION,
+    VERSION_11,
     AwaitsRevision,
     ClusterVersion,
     DatabaseStatus,
@@ -51,9 +52,6 @@ from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import with_tls
 
 log = logging.getLogger("ostraka.server")
-
-NEWEST_TABLE_VERSION: Final = 11
-"""From this command version on, all members can read the newest format of the table: see `storage.rocks_store`."""
 
 
 class MembershipView(msgspec.Struct, frozen=True):
@@ -261,7 +259,7 @@ class MemberLifecycle:
         view = membership_view(self.host, self.group)
         if view is None or self._leave_if_removed(view) or self._request_pending:
             return
-        if self.group.query(ReadStatus()).cluster_version >= NEWEST_TABLE_VERSION:
+        if self.group.query(ReadStatus()).cluster_version >= VERSION_11:
             self._use_newest_format()
         speaks_for = (self.host.identity.member,) if self.group.certified else self._birth.voters
         if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):

@@ -127,8 +127,6 @@ class Auth:
         command = command_of(ask)
         if not keyspace or not isinstance(command, commands.RoleGrantPermission | commands.RoleRevokePermission):
             return command
-        if not state.covers_keyspaces:
-            return refusal_of(error_messages.NO_KEYSPACE_CHANGES_YET)
         return commands.InKeyspace(keyspace, command)
 
     def _acknowledge(self, answer: Answer, reply: bytes | None, error: OstrakaError | None) -> None:

@@ -19,6 +19,7 @@ from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
 from ostraka.buckets.ring_changes import drop, join, leave
 from ostraka.database.buckets import not_found, quorum_error
 from ostraka.database.commands import (
+    VERSION_11,
     BucketCreated,
     ChangeRing,
     Command,
@@ -48,7 +49,6 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall
 
 _SERVICE: Final = "/ostraka.v1.Buckets"
-BUCKETS_VERSION: Final = 4  # The first command version with `CreateBucket`.
 DEFAULT_REPLICAS: Final = 3  # Number of replicas of a new bucket, if the request has none.
 REQUEST_ID_BYTES: Final = 16
 MAX_AGE: Final[Duration] = 1 << 61  # Older retries count as this old: 73 years.
@@ -110,7 +110,7 @@ class Buckets:
     def _is_too_early(self) -> bool:
         """True if a member of this cluster may not know buckets yet."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        return overview is not None and overview.cluster_version < BUCKETS_VERSION and not self.member.group.certified
+        return overview is not None and overview.cluster_version < VERSION_11 and not self.member.group.certified
 
     def _command_handler(
         self, name: str, kind: Any, command_of: Callable[[Any], Command]

@@ -12,8 +12,16 @@ from typing import Any, Final
 from zlib import crc32
 
 from ostraka.api import etcd
-from ostraka.database.commands import DatabaseStatus, LastCompaction, ReadLastCompaction, ReadStatus, Sweep, encode
-from ostraka.database.compaction import CHECKSUM_MODULUS, CHECKSUM_VERSION, change_checksum
+from ostraka.database.commands import (
+    VERSION_12,
+    DatabaseStatus,
+    LastCompaction,
+    ReadLastCompaction,
+    ReadStatus,
+    Sweep,
+    encode,
+)
+from ostraka.database.compaction import CHECKSUM_MODULUS, change_checksum
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
@@ -120,7 +128,7 @@ class _HashKV(PendingCall):
 
         add: Add = _add_row  # As members of earlier versions do.
         last = LastCompaction(overview.compact_revision)
-        if overview.cluster_version >= CHECKSUM_VERSION:
+        if overview.cluster_version >= VERSION_12:
             add = partial(_add_change, b"h" + encode_change_id(overview.compact_revision + 1, 0))
             if self.revision == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
                 last = self.member.query(ReadLastCompaction()) or last

@@ -11,6 +11,8 @@ from ostraka.api.packing import Packer
 from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import (
     MAX_RAISED_REVISION,
+    VERSION_11,
+    VERSION_12,
     CreateKeyspace,
     DatabaseStatus,
     DeleteKeyspace,
@@ -65,9 +67,6 @@ PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
 """Packs the response from the result of the work."""
 
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
-KEYSPACES_VERSION: Final = 3  # The first command version with `CreateKeyspace`.
-CLOSING_VERSION: Final = 12  # The first command version in which a keyspace is closed before its deletion.
-RAISE_VERSION: Final = 12  # The first command version with `RaiseClock`.
 DEFAULT_DATA_GROUPS: Final = 2  # Number of data groups of a new keyspace, if the request has none.
 MAX_LISTED: Final = 100  # Maximum number of transactions in the description of a group.
 NOT_SHARDED: Final[Refusal] = (
@@ -102,7 +101,7 @@ class Keyspaces:
     def _is_too_early(self) -> bool:
         """True if a member of this cluster may not know sharded keyspaces yet."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        return overview is not None and overview.cluster_version < KEYSPACES_VERSION
+        return overview is not None and overview.cluster_version < VERSION_11
 
     def create(self, call: ServerCall, message: bytes) -> None:
         """Create a sharded keyspace."""
@@ -128,12 +127,12 @@ class Keyspaces:
             return
         if self.member.group.certified:
             refuse(call, self._delete, refusal_of(NO_KEYSPACES_WITH_PBFT))
-        elif self.member.access.state.covers_keyspaces:
+        elif self._is_too_early():
+            refuse(call, self._delete, refusal_of(NO_KEYSPACE_CHANGES_YET))
+        else:
             self.member.group.read_index(
                 partial(call.attempt, _Delete(self.member, self._delete, call).begin, ask.name)
             )
-        else:
-            refuse(call, self._delete, refusal_of(NO_KEYSPACE_CHANGES_YET))
 
     def list(self, call: ServerCall, ask: Any) -> bytes | Refusal:
         """List the sharded keyspaces by name."""
@@ -147,7 +146,7 @@ class Keyspaces:
     def _raise(self, gateway: Gateway, ask: Any) -> Work[Timestamp]:
         """Raise the revision of a keyspace, and compact its history. Returns the new revision."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        if overview is None or overview.cluster_version < RAISE_VERSION:
+        if overview is None or overview.cluster_version < VERSION_12:
             raise Refused("a revision can be raised only when all members are upgraded; nothing was done")
         if not 0 <= ask.revision <= MAX_RAISED_REVISION:
             raise Refused(f"the revision must be between 0 and {MAX_RAISED_REVISION}; nothing was done")
@@ -189,7 +188,7 @@ class _Delete(PendingCall):
             return  # The call was refused after its timeout.
         status: DatabaseStatus | None = member.query(ReadStatus())
         keyspace = find_keyspace(member, name) if error is None else member.refusal(error)
-        if status is not None and status.cluster_version < CLOSING_VERSION:
+        if status is not None and status.cluster_version < VERSION_12:
             member.group.propose(Request(encode(DeleteKeyspace(name))), self.answered)
         elif status is not None and any(kind == AlarmKind.CORRUPT for kind, _ in status.alarms):
             self.answered(encode(CORRUPT), None)  # It could be closed, but not deleted.

@@ -11,6 +11,7 @@ from ostraka.api.services import BUILD
 from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
+    VERSION_11,
     Alarm,
     AlarmSet,
     DatabaseStatus,
@@ -36,7 +37,6 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
 from ostraka.transport.http2.server import Router, ServerCall
 
-_ALARM_VERSION: Final = 2  # The command version since which clients can raise alarms.
 _SMALL_STATE_BYTES: Final = 1 << 20  # Up to this size, most of it are RocksDB's own files: defragmentation is no use.
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
 _ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
@@ -162,7 +162,7 @@ class Maintenance:
             refuse(call, tally, _UNKNOWN_ALARM)
         elif not ask.alarm:
             finish(call, tally, header)  # As in etcd.
-        elif overview.cluster_version >= _ALARM_VERSION:
+        elif overview.cluster_version >= VERSION_11:
             changing = _AlarmCall(member, tally, call, alarm, raises)
             member.group.propose(Request(encode(SetAlarm(ask.memberID, ask.alarm, raises))), changing.answered)
         elif raises:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ostraka.database.commands import COMMAND_VERSION, DatabaseStatus, ReadStatus, encode
+from ostraka.database.commands import COMMAND_VERSION, RELEASED_VERSIONS, DatabaseStatus, ReadStatus, encode
 from ostraka.database.commands import Done as DoneReply
 from ostraka.model.ids import MILLISECOND, NodeId, roll
 from ostraka.model.requests import Request
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
 NEXT_VERSION: Final = COMMAND_VERSION + 1
+VERSIONS: Final = (*RELEASED_VERSIONS, NEXT_VERSION)
 NEXT_VERSION_COMMAND: Final = b"\x91\xcc\xff"
 """An encoded command that only the next version knows. Its tag is 255."""
 
@@ -50,7 +51,8 @@ class Upgrades(RecurringFault):
         if not old and not back:
             return
         member = world.members[self._pick(world.nodes if back else old)]
-        member.version = max(1, member.version - 1) if back else member.version + 1
+        place = VERSIONS.index(member.version)
+        member.version = VERSIONS[max(0, place - 1) if back else place + 1]
         world.note(f"n{member.node} restarts with version {member.version}")
         world.counts["a member with another version"] += 1
         world.crash(member.node)

@@ -158,7 +158,9 @@ class Replay:
             command = commands.decode_command(request.payload)
         except msgspec.DecodeError:
             return ""
-        return command.user if isinstance(command, commands.ForUser) and self._auth.version >= 2 else ""
+        return (
+            command.user if isinstance(command, commands.ForUser) and self._auth.version >= commands.VERSION_11 else ""
+        )
 
     def _execute(self, request: Request, reply: bytes) -> None:
         """Check that the reply to a request is that of the reference model."""
@@ -176,7 +178,7 @@ class Replay:
             self.on_calls(request, command, done.payload)
         if isinstance(command, commands.ClusterVersion) and isinstance(done, commands.Done):
             self._auth, _ = self._auth.after(command)
-        if isinstance(command, (*_AUTH, commands.ForUser)) and self._auth.version < 2:
+        if isinstance(command, (*_AUTH, commands.ForUser)) and self._auth.version < commands.VERSION_11:
             assert done == error_messages.UNKNOWN_COMMAND, f"{command} was executed with older members: {done}"
             return
         if isinstance(command, commands.ForUser):

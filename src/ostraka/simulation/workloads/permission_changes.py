@@ -61,7 +61,7 @@ class PermissionChanges:
 
     def _change(self, node: int) -> None:
         member = self._world.members[node]
-        if member.group is None or not (auth := self._auth(node)).covers_keyspaces:
+        if member.group is None or (auth := self._auth(node)).unavailable is not None:
             return
         self._number += 1
         command: Command

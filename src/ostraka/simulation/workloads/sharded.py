@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ostraka.checkers.history import Type, Value
-from ostraka.database.commands import CreateKeyspace, Failure, Range, ReadStatus, encode
+from ostraka.database.commands import VERSION_11, CreateKeyspace, Failure, Range, ReadStatus, encode
 from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 MAX_ATTEMPTS: Final = 10
 """Attempts of a transaction, and calls for each attempt."""
 
-KEYSPACES_VERSION: Final = 3  # The first command version with `CreateKeyspace`.
 RANGE_CHANGE_INTERVAL: Final[Duration] = 200 * MILLISECOND
 
 Program = Generator[Callable[[Gateway], Work[Any]], Any, Any]
@@ -161,11 +160,11 @@ class ShardedWorkload(RecordedWorkload):
             self._world.members[node].post(partial(self._propose_keyspace, node))
             self._world.at(self._world.now + 100 * MILLISECOND, self._create_keyspace)
             if self._world.faults_ended:
-                self._world.upgrade_members(KEYSPACES_VERSION)
+                self._world.upgrade_members(VERSION_11)
 
     def _propose_keyspace(self, node: int) -> None:
         group = self._world.members[node].group
-        if group is not None and group.query(ReadStatus()).cluster_version >= KEYSPACES_VERSION:
+        if group is not None and group.query(ReadStatus()).cluster_version >= VERSION_11:
             command = CreateKeyspace(self.KEYSPACE, 2, self.KEYS[1:2], group.meta.members.voters)
             group.propose(Request(encode(command)), _ignore)
 

@@ -15,6 +15,7 @@ from ostraka.checkers.isolation import Level
 from ostraka.checkers.lists import check_list_append
 from ostraka.checkers.registers import check_registers
 from ostraka.database.commands import (
+    VERSION_11,
     Command,
     CreateKeyspace,
     DeleteKeyspace,
@@ -33,7 +34,6 @@ from ostraka.simulation.workloads.sharded import Program, ShardedWorkload, Trans
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
-DELETION_VERSION: Final = 4  # The first command version with `DeleteKeyspace`.
 
 Step = tuple[str, int, int | None]
 
@@ -85,7 +85,7 @@ class DeletedKeyspaces(ShardedLists):
         command: Command = DeleteKeyspace(self.NAME)
         if keyspace is None:
             command = CreateKeyspace(self.NAME, 1, (), member.group.meta.members.voters)
-        if member.group.query(ReadStatus()).cluster_version >= DELETION_VERSION:
+        if member.group.query(ReadStatus()).cluster_version >= VERSION_11:
             member.group.propose(Request(encode(command)), self._replied)
 
     def _replied(self, reply: bytes | None, error: OstrakaError | None) -> None:

@@ -11,7 +11,7 @@ from ostraka.cli import bucket_backup
 
 
 def test_all_owners_answer_if_the_member_has_an_earlier_version(tmp_path, monkeypatch):
-    """Commit 13bd2a1 does not know the field `complete`. Only one of the three owners has this write."""
+    """An older server does not know the field `complete`. Only one of the three owners has this write."""
     hits = etcd.Bucket(name="hits", type="counter", replicas=3, read=2, write=2, durable_write=2)
     pair = etcd.BucketPair(key=b"k", value=etcd.BucketValue(type="counter", counter=1))
 

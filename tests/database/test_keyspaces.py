@@ -30,12 +30,12 @@ def create(store, name="orders", data_groups=2, splits=(), voters=(2, 1)):
 
 
 def test_each_group_has_an_id_of_its_own(store) -> None:
-    first, second = c.Keyspace("orders", 1, 2, (3, 4), (b"k",), (1, 2)), c.Keyspace("a", 2, 5, (6,), (), (1,))
+    first, second = c.Keyspace("orders", 1, 2, (2, 3), (b"k",), (1, 2)), c.Keyspace("a", 2, 4, (4,), (), (1,))
     assert create(store, splits=(b"k",)) == c.KeyspaceCreated(first)
     assert create(store, "a", 1, voters=(1,)) == c.KeyspaceCreated(second)
     store.database = Database(store.table)
     assert store.database.read(c.ListKeyspaces(), store.table) == (first, second)
-    assert second.groups == (5, 6)
+    assert second.groups == (4,)
 
 
 @pytest.mark.parametrize(
@@ -47,8 +47,8 @@ def test_each_group_has_an_id_of_its_own(store) -> None:
         ({"name": "default"}, "the keyspace 'default' exists already: choose another name"),
         ({"name": "taken"}, "the keyspace 'taken' exists already: choose another name"),
         ({"data_groups": 0}, "a sharded keyspace needs data groups: request at least one"),
-        ({"data_groups": MAX_GROUPS - 4}, "would have 60 data groups, and there is room for 59"),
-        ({"data_groups": 2**64 - 1}, "and there is room for 59"),
+        ({"data_groups": MAX_GROUPS - 2}, "would have 62 data groups, and there is room for 61"),
+        ({"data_groups": 2**64 - 1}, "and there is room for 61"),
         ({"splits": tuple(b"%04d" % n for n in range(MAX_SPLITS + 1))}, "there are 1001 split keys: give at most 1000"),
         ({"splits": (b"b", b"a")}, "the split key b'a' follows b'b': give the split keys in ascending order"),
         ({"splits": (b"a", b"a")}, "the split key b'a' follows b'a'"),

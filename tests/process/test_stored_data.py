@@ -1,6 +1,6 @@
-"""Data directories of earlier versions can be opened, and all data are there.
+"""Data directories of all releases can be opened, and all data are there.
 
-They are in `stored`, below the commit of the version that made them with `stored/make.py`.
+They are in `stored`, below the commit of the release that made them with `stored/make.py`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ostraka.storage.backing import successor
 from ostraka.storage.deferred import FIRST_ORIGINAL
 from ostraka.storage.indexed import INDEX_LOG, INDEX_SETTINGS
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks_store import FORMAT, NEWEST_FORMAT
+from ostraka.storage.rocks_store import FORMAT, NEWEST_FORMAT, RocksStore
 from ostraka.storage.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
@@ -31,18 +31,8 @@ from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shel
 from tests.process.test_recover import has_newest_format
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {
-    "5ef2a39": 2,
-    "2612f77": 2,
-    "8334091": 2,
-    "0aa8a0c": 3,
-    "6f7f7b1": 4,
-    "8b53f35": 5,
-    "3e78bd9": 6,
-    "d7e9b37": 7,
-    "76601742": 7,
-}
-"""The format of the table that each version has made with Raft."""
+TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7}
+"""The format of the table that each release has made with Raft."""
 
 
 @pytest.mark.parametrize("stored", sorted(STORED.glob("*/*/data")), ids=lambda data: "-".join(data.parts[-3:-1]))
@@ -56,9 +46,8 @@ def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) ->
         shutil.copytree(stored, node.data)
         assert main(["wal", "dump", str(node.data)]) == 0
         cluster.start()
-        is_pbft = stored.parent.name == "pbft"  # Its clusters stay at command version 1.
-        has_large = TABLE_FORMATS[stored.parents[1].name] >= 3 and not is_pbft
-        large = [("bGFyZ2U=", "AAAA" * 10_000, "46", "1")] if has_large else []
+        has_version_11 = stored.parents[1].name != "5ef2a39" and stored.parent.name != "pbft"
+        large = [("bGFyZ2U=", "AAAA" * 10_000, "46", "1")] if has_version_11 else []
         found = ask(node, "kv/range", key="AA==", range_end="AA==")  # All keys.
         assert found["header"]["revision"] == str(45 + len(large))
         pairs = [(pair["key"], pair["value"], pair["create_revision"], pair["version"]) for pair in found["kvs"]]
@@ -73,17 +62,15 @@ def test_data_of_an_earlier_version_can_be_read(stored: Path, tmp_path: Path) ->
         lease = ask(node, "lease/timetolive", ID="77", keys=True)
         assert lease["grantedTTL"] == "1000000000" and lease["keys"] == ["bGVhc2Vk"]
         assert [member["name"] for member in ask(node, "cluster/member/list")["members"]] == ["n1"]
-        if stored.parents[1].name != "5ef2a39" and not is_pbft:  # Its commands have version 1.
+        if has_version_11:
             assert ask(node, "auth/user/get", name="ann")["roles"] == ["reader"]
             assert ask(node, "auth/role/get", role="reader")["perm"][0]["range_end"] == "Yg=="
-        if stored.parents[1].name not in ("5ef2a39", "2612f77") and not is_pbft:
             found = ask(node, "kv/range", "orders", key="AA==", range_end="AA==")
             assert [(pair["key"], pair["value"], pair["version"]) for pair in found["kvs"]] == [
                 ("YQ==", "Mg==", "2"),
                 ("eg==", "Mg==", "1"),
             ]
             ask(node, "kv/put", "orders", key="AA==", value="MQ==")
-        if stored.parents[1].name == "76601742" and not is_pbft:
             use_buckets(node.endpoint)
         ask(node, "kv/put", key="AA==", value="MQ==")
 
@@ -138,22 +125,12 @@ def test_each_table_format_is_stored(tmp_path: Path) -> None:
     for version, number in TABLE_FORMATS.items():
         with open_table(version, tmp_path / version) as store:
             assert store.read(b"\0format") == b"%d" % number
-    assert set(TABLE_FORMATS.values()) == set(range(FORMAT, NEWEST_FORMAT + 1))
+    assert set(TABLE_FORMATS.values()) == {FORMAT, NEWEST_FORMAT}
 
 
-def test_the_stored_table_of_format_5_has_an_outdated_copy(tmp_path: Path) -> None:
-    """The log does not repeat the key's last change, so a member must find it in the history."""
-    with open_table("8b53f35", tmp_path / "table") as store:
-        table = store.table(Descriptor().prefix(DEFAULT_GROUP))
-        assert table.get(FIRST_ORIGINAL) is not None
-        assert decode_pair(table.get(b"cchanged")).value == b"x"
-        assert b"last" in [decode_pair(row).value for _, row in table.scan(b"h", b"i")]
-
-
-@pytest.mark.parametrize("version", ["3e78bd9", "d7e9b37"])
-def test_the_stored_tables_of_formats_6_and_7_have_an_index_and_an_outdated_copy(version: str, tmp_path: Path) -> None:
+def test_the_stored_table_of_format_7_has_an_index_and_an_outdated_copy(tmp_path: Path) -> None:
     """The log does not repeat the key's last change, so a member must find it with the index."""
-    with open_table(version, tmp_path / "table") as store:
+    with open_table("76601742", tmp_path / "table") as store:
         prefix = Descriptor().prefix(DEFAULT_GROUP)
         table, indexed = store.table(prefix), store.table(prefix, COPIES, find_copy, SUMMARIES)
         assert table.get(INDEX_SETTINGS) is not None and table.get(FIRST_ORIGINAL) is None
@@ -163,12 +140,15 @@ def test_the_stored_tables_of_formats_6_and_7_have_an_index_and_an_outdated_copy
         assert decode_pair(indexed.get(b"cchanged")).value == b"last"
 
 
-@pytest.mark.parametrize("version", ["5ef2a39", "0aa8a0c", "6f7f7b1", "8b53f35", "3e78bd9"])
-def test_the_history_survives_the_change_of_the_table_format(version: str, tmp_path: Path) -> None:
-    """The tables of these versions have the formats 2 to 6."""
+@pytest.mark.parametrize("was_interrupted", [False, True])
+def test_the_history_survives_the_change_of_the_table_format(was_interrupted: bool, tmp_path: Path) -> None:
+    """If a member ends in the middle of the change, its next start writes format 4."""
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
-        shutil.copytree(STORED / version / "raft" / "data", node.data)
+        shutil.copytree(STORED / "5ef2a39" / "raft" / "data", node.data)
+        if was_interrupted:
+            with closing(RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)) as store:
+                store._families.begin_history()
         cluster.start()
         until(lambda: has_newest_format(node), "the table has the newest format", cluster)
         revision = int(ask(node, "kv/put", key="Y2hhbmdlZA==", value="MQ==")["header"]["revision"])

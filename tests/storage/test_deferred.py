@@ -325,7 +325,7 @@ def test_a_read_only_store_finds_deferred_copies(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [2, 4])
-def test_formats_before_5_defer_no_copies(tmp_path: Path, number: int) -> None:
+def test_older_formats_defer_no_copies(tmp_path: Path, number: int) -> None:
     history = History(tmp_path)
     history.use_format(number)
     history.reopen()

@@ -13,7 +13,7 @@ import pytest
 from ostraka.errors import StorageError
 from ostraka.storage import rocks_store
 from ostraka.storage.backing import successor
-from ostraka.storage.indexed import INDEX_LOG
+from ostraka.storage.indexed import INDEX_LOG, encode_settings
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.rocks_store import RocksStore
 from tests.storage.test_deferred import KEYS, find_copy
@@ -28,11 +28,14 @@ OTHER_TABLE = b"group-2/gen0/"
 
 @pytest.fixture
 def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedHistory]:
-    """A history in format 6, without an index yet. Its index has enough pages for a log of several commits."""
+    """A history in format 4, without an index yet. Its index has enough pages for a log of several commits.
+
+    A real store of this format gets an index only with the snapshot of a member that has format 7.
+    """
+    monkeypatch.setattr(RocksStore, "new_index_settings", lambda self: encode_settings(bytes(16), 20))
     monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", MISSES)
-    monkeypatch.setattr(rocks_store, "INDEX_PAGES", 20)
     made = IndexedHistory(tmp_path / "table")
-    made.use_format(6)
+    made.use_format(4)
     yield made
     made.store.close()
     LOOPS.clear()
@@ -56,7 +59,7 @@ def check_files(history: IndexedHistory) -> None:
 
 
 def split_log(history: IndexedHistory) -> None:
-    """Begin an index in format 6, and continue its log in format 7."""
+    """Begin an index in format 4, and continue its log in format 7."""
     history.outdate()
     history.store.use_newest_format()
     history.change([b"c1"], b"in format 7")
@@ -90,7 +93,7 @@ def test_the_index_is_loaded_at_each_stage_of_the_change_of_format(history: Inde
         assert history.outdated() == KEYS
 
     history.outdate()
-    check(b"6", {"common"})
+    check(b"4", {"common"})
     assert history.store._families.index_log is None
     older = log_keys(history.store._families.common)
     history.store.use_newest_format()
@@ -149,7 +152,7 @@ def test_a_start_writes_format_7_if_the_family_exists(history: IndexedHistory) -
     history.store._families.begin_index_log()
     history.store.close()
     with closing(ReadOnlyStore(history.path)) as reader:
-        assert reader.read(b"\0format") == b"6"
+        assert reader.read(b"\0format") == b"4"
     history.open()
     assert history.store.read(b"\0format") == b"7"
     history.change([b"c1"], b"in format 7")

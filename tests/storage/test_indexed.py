@@ -193,9 +193,8 @@ def test_a_table_without_summaries_begins_no_index(history: IndexedHistory) -> N
     assert not history.has_index()
 
 
-@pytest.mark.parametrize("number", [2, 4, 5])
-def test_formats_before_6_begin_no_index(tmp_path: Path, number: int) -> None:
-    """Format 5 still defers copies, however many misses the table has had."""
+@pytest.mark.parametrize("number", [2, 4])
+def test_older_formats_begin_no_index(tmp_path: Path, number: int) -> None:
     history = IndexedHistory(tmp_path, CACHE_BYTES)
     history.use_format(number)
     history.reopen()
@@ -204,7 +203,7 @@ def test_formats_before_6_begin_no_index(tmp_path: Path, number: int) -> None:
         for value in (b"1", b"2", b"3"):
             history.change([*KEYS, *OTHER_KEYS], value)
         assert history.store.read(b"\0format") == b"%d" % number and not history.has_index()
-        assert history.outdated() == (KEYS if number == 5 else [])
+        assert history.outdated() == []
         history.store.use_newest_format()
         history.table.commit_all()
         assert history.store.read(b"\0format") == b"7" and history.has_index()

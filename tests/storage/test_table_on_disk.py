@@ -231,38 +231,16 @@ def test_a_table_of_a_newer_rocksdb_is_refused_untouched(tmp_path: Path) -> None
     assert before == {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
 
 
-def test_a_newer_format_is_refused_untouched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with monkeypatch.context() as newer:
-        newer.setattr(module, "FORMAT", 8)
-        RocksStore(tmp_path, lambda callback: None).close()
+@pytest.mark.parametrize(
+    ("number", "reason"), [(8, "this version of Ostraka knows 7"), *[(each, "no release") for each in (1, 3, 5, 6)]]
+)
+def test_an_unknown_format_is_refused_untouched(tmp_path: Path, number: int, reason: str) -> None:
+    with contextlib.closing(RocksStore(tmp_path, lambda callback: None)) as store:
+        store._write_format(number)
     before = {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
-    with pytest.raises(NewerFormat, match="format 8, and this version of Ostraka knows 7"):
+    with pytest.raises(NewerFormat, match=f"format {number}, and {reason}"):
         RocksStore(tmp_path, lambda callback: None)
     assert before == {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
-
-
-def test_an_unsupported_old_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with monkeypatch.context() as older:
-        older.setattr(module, "FORMAT", 1)
-        RocksStore(tmp_path, lambda callback: None).close()
-    with pytest.raises(Corruption, match="format 1, from before the first release; this version reads 2"):
-        RocksStore(tmp_path, lambda callback: None)
-
-
-def test_references_stay_readable_and_earlier_versions_refuse_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    mark = bytes(range(16))
-    store = RocksStore(tmp_path, lambda callback: None)
-    rows = {P + b"h1": b"row", P + b"ckey": mark + P + b"h1"}
-    store.write({b"\0format": b"3", b"\0mark": mark, **rows}, {})
-    store.close()
-    again = RocksStore(tmp_path, lambda callback: None)
-    assert list(again.table(P).scan(b"", None)) == [(b"ckey", b"row"), (b"h1", b"row")]
-    again.close()
-    monkeypatch.setattr(module, "NEWEST_FORMAT", 2)
-    with pytest.raises(NewerFormat, match="format 3, and this version of Ostraka knows 2"):
-        RocksStore(tmp_path, lambda callback: None)
 
 
 @contextlib.contextmanager

@@ -10,7 +10,7 @@ After a crash, all families must show the same commit, so they are always flushe
 families with one call. But with the option `atomic_flush`, RocksDB flushes all families before it compacts one of them.
 So `flush` compacts an extra family, which is always empty.
 
-A new database has only the common family, because earlier versions of Ostraka know no other. `begin_history` and
+A new database has only the common family, because the first release of Ostraka knows no other. `begin_history` and
 `begin_index_log` create a family for all later rows of their kind. Older rows stay in the common family until they are
 deleted. In each table, their keys are lower than those of the later rows, so each key belongs to one family.
 """

@@ -12,7 +12,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
 
-from ostraka.errors import Corruption, NewerFormat, OstrakaError, Overloaded, StorageError
+from ostraka.errors import NewerFormat, OstrakaError, Overloaded, StorageError, unreleased_format
 from ostraka.storage.damage import opening_error, storage_error
 from ostraka.storage.disk import Observe, Post
 from ostraka.storage.families import Families
@@ -269,12 +269,9 @@ def _overlapping(files: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return found
 
 
-def require_known_format(path: Path, key: bytes, known: tuple[int, int], max_open_files: int) -> None:
-    """Check the database's format without writing to it. Raises NewerFormat, and Corruption for an obsolete format.
-
-    `known`: the oldest and the newest format that this version reads.
-    """
-    oldest, newest = known
+def require_known_format(path: Path, key: bytes, known: tuple[int, ...], max_open_files: int) -> None:
+    """Check the database's format without writing to it. Raises NewerFormat unless it is a `known` one."""
+    newest = max(known)
     options = rocksdict.Options(raw_mode=True)
     if len(list(path.glob("*.sst"))) > max_open_files:  # Without this limit, RocksDB opens all files.
         options.set_max_open_files(max_open_files)
@@ -289,10 +286,8 @@ def require_known_format(path: Path, key: bytes, known: tuple[int, int], max_ope
             f"the table in {path} has format {int(found)}, and this version of Ostraka knows {newest}: start the "
             "newer version that wrote it; nothing was changed"
         )
-    if found is not None and int(found) < oldest:
-        raise Corruption(
-            f"the table in {path} has format {int(found)}, from before the first release; this version reads {oldest}"
-        )
+    if found is not None and int(found) not in known:
+        raise unreleased_format(f"the table in {path} has format {int(found)}")
 
 
 def new_cache(size: int) -> Any:

@@ -24,17 +24,11 @@ from ostraka.storage.rocks_library import rocksdict
 from ostraka.storage.table import MARK_BYTES, Copies, Table
 
 FORMAT = 2
-"""The format of a new store. Format 3 adds references."""
+"""The format of a new store: one column family, and each row in full."""
 HISTORY_FORMAT: Final = 4
-"""The first format with a column family for the history."""
-DEFERRAL_FORMAT: Final = 5
-"""The first format with deferred copies."""
-INDEX_FORMAT: Final = 6
-"""The first format with indexes."""
-INDEX_LOG_FORMAT: Final = 7
-"""The first format with a column family for the logs of indexes."""
-NEWEST_FORMAT = INDEX_LOG_FORMAT
-"""The format after `RocksStore.use_newest_format`."""
+"""Adds references, and a column family for the history. A store has it while the change to the newest is incomplete."""
+NEWEST_FORMAT: Final = 7
+"""Adds deferred copies, indexes, and a column family for their logs. See `RocksStore.use_newest_format`."""
 
 _FORMAT_KEY: Final = b"\x00format"
 _MARK_KEY: Final = b"\x00mark"
@@ -135,7 +129,7 @@ class RocksStore(RocksReader):
         require_undamaged(path)
         exists = (path / "CURRENT").exists()
         if exists:
-            require_known_format(path, _FORMAT_KEY, (FORMAT, NEWEST_FORMAT), max_open_files)
+            require_known_format(path, _FORMAT_KEY, (FORMAT, HISTORY_FORMAT, NEWEST_FORMAT), max_open_files)
         self._cache: Final = new_cache(cache_size)
         self._cache_size: Final = cache_size
         common, history, index_log = tuned(self._cache, memtable, max_open_files)
@@ -151,8 +145,8 @@ class RocksStore(RocksReader):
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
         # The previous process may have created a family, and ended before it could flush the new format.
-        if families.index_log is not None and self._format < INDEX_LOG_FORMAT:
-            self._write_format(INDEX_LOG_FORMAT)
+        if families.index_log is not None and self._format < NEWEST_FORMAT:
+            self._write_format(NEWEST_FORMAT)
         elif families.history is not None and self._format < HISTORY_FORMAT:
             self._write_format(HISTORY_FORMAT)
         elif not self._format:
@@ -186,10 +180,10 @@ class RocksStore(RocksReader):
         self._flusher.submit(self._flush_db)  # Earlier versions need this row to explain their error.
 
     def allows_deferral(self) -> bool:
-        return self._format >= DEFERRAL_FORMAT
+        return self._format == NEWEST_FORMAT
 
     def new_index_settings(self) -> bytes | None:
-        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format >= INDEX_FORMAT else None
+        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format == NEWEST_FORMAT else None
 
     def has_spare_room(self) -> bool:
         return self._rewriting.has_spare_room()

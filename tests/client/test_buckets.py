@@ -9,8 +9,11 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client.buckets import AsyncBucket, AsyncCounter, Quorums, plain
-from ostraka.errors import Refused
+from ostraka.client import AsyncClient, calls
+from ostraka.client.buckets import CHANGE, AsyncBucket, AsyncCounter, Quorums, plain
+from ostraka.errors import Refused, Unavailable
+
+from .scripted import Server
 
 
 def test_fields_with_the_same_name_are_all_shown():
@@ -39,8 +42,8 @@ def test_each_change_has_the_context_of_the_last_read_or_change():
         return etcd.BucketGetResponse(context=b"%d" % len(sent))
 
     async def use():
-        calls = SimpleNamespace(unary=unary, loop=asyncio.get_running_loop(), timeout=1)
-        cart = AsyncBucket(calls, "cart", Quorums(), None).set("alice")
+        scripted = SimpleNamespace(unary=unary, loop=asyncio.get_running_loop(), timeout=1)
+        cart = AsyncBucket(scripted, "cart", Quorums(), None).set("alice")
         await cart.value()
         await cart.add("x")
         await cart.remove("x")
@@ -48,3 +51,29 @@ def test_each_change_has_the_context_of_the_last_read_or_change():
 
     asyncio.run(use())
     assert [(each.context, each.observed) for each in sent[1:]] == [(b"", b"1"), (b"", b"2"), (b"3", b"")]
+
+
+async def test_a_change_is_not_sent_to_a_member_that_is_paused(monkeypatch):
+    """No other member could make the change then, because the paused one may still execute it."""
+    monkeypatch.setattr(calls, "MAX_SILENCE", 0.0)
+    async with Server() as paused, Server() as other, AsyncClient([paused.endpoint, other.endpoint]) as client:
+        asked = []
+        for server in (paused, other):
+            server.router.unary(CHANGE, lambda call, message, server=server: (asked.append(server), call.reply(b"")))
+        cart = client.bucket("cart").set("alice")
+        while paused not in asked or other not in asked:
+            await asyncio.gather(*(cart.insert("x") for _ in range(4)))
+        paused.silent = True
+        await asyncio.sleep(0.01)  # Its last answers arrive.
+        asked.clear()
+        for _ in range(4):
+            await cart.insert("x")
+        assert asked == [other] * 4
+
+        other.silent = True
+        await asyncio.sleep(0.01)
+        with pytest.raises(Unavailable, match="no answer yet"):
+            await cart.insert("x", timeout=0.05)
+        paused.speak()
+        await cart.insert("x")
+        assert asked[4:] == [paused]

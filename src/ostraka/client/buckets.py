@@ -20,12 +20,12 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from ostraka.api import etcd
-from ostraka.client.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, MIN_ATTEMPT_TIMEOUT, Calls
+from ostraka.client.calls import BUCKET_CHANGE, FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, MIN_ATTEMPT_TIMEOUT, Calls
 from ostraka.client.operations import Key, ValueData, as_bytes
 from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
 
 GET: Final = "/ostraka.v1.Buckets/Get"
-CHANGE: Final = "/ostraka.v1.Buckets/Change"
+CHANGE: Final = BUCKET_CHANGE
 SCAN: Final = "/ostraka.v1.Buckets/Scan"
 PARTS: Final = 64
 """The number of parts of a bucket, which are scanned one after another."""

@@ -41,7 +41,10 @@ if TYPE_CHECKING:
 FIRST_RETRY_PAUSE: Final = 0.01  # Seconds before the first retry.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before a retry.
 MIN_ATTEMPT_TIMEOUT: Final = 0.25  # Minimum seconds for one of several attempts.
+MAX_SILENCE = 0.05  # Seconds without data from a server after which it must answer a probe: see `BUCKET_CHANGE`.
 
+BUCKET_CHANGE: Final = "/ostraka.v1.Buckets/Change"
+"""It is only sent to a server that answers. If a paused member got it, no other member could execute the retry."""
 KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _BEFORE_WATCHES: Final = (KEEP_ALIVE, AUTHENTICATE, KEYSPACES)
@@ -192,10 +195,11 @@ class Calls:
         pause = FIRST_RETRY_PAUSE
         tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
         tokens = Tokens(self, path)
+        heard_since = loop.time() - MAX_SILENCE if path == BUCKET_CHANGE else None
         while True:
             try:
                 token = await tokens.next(deadline)
-                endpoint = await self.endpoints.next(loop, deadline, failed)
+                endpoint = await self.endpoints.next(loop, deadline, failed, heard_since)
             except NotExecuted as reason:
                 if unknown is None:
                     raise

@@ -23,6 +23,7 @@ PING_AFTER: Final = 6.0
 """Seconds without data from the server until a ping. etcd closes connections with a ping every 5 s or more often."""
 PING_TIMEOUT: Final = 4.0  # Seconds to wait for the answer to a ping.
 CLOSE_TIMEOUT: Final = 0.5  # Seconds to send the last bytes.
+HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 TLS_ALERT: Final = b"\x15\x03"  # The first bytes of a server with TLS if the client does not use TLS.
 
 now: Callable[[], Instant] = time.monotonic_ns
@@ -44,7 +45,9 @@ class Channel(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._flush_scheduled = False  # True if the event loop will call `_flush`.
         self.http2: Final = ClientConnection(authority, self._has_output, now(), "https" if secure else "http")
-        self._last_received = loop.time()  # The time of the last bytes.
+        self.last_received = loop.time()  # The time of the last bytes.
+        self._silent_since = loop.time()  # The same, or the time of the first call after a period without calls.
+        self._probe: asyncio.Future[None] | None = None
         self._ping_sent: float | None = None  # The time of a ping that is not answered yet.
         self._ping_timer: asyncio.TimerHandle | None = None
         self._deadline_timer: asyncio.TimerHandle | None = None
@@ -85,6 +88,17 @@ class Channel(asyncio.Protocol):
         self._start_timers()
         return call
 
+    def probe(self) -> asyncio.Future[None]:
+        """Ask the server for any answer. The future is done when it has come, or the connection has ended.
+
+        A ping would not do: servers delay and limit their answers to pings, and a proxy answers them itself.
+        """
+        if self._probe is None or self._probe.done():
+            self._probe = probe = self._loop.create_future()
+            self.http2.unary(HEALTH_CHECK, b"", lambda outcome: probe.set_result(None), now())
+            self._start_timers()
+        return self._probe
+
     def drain(self) -> None:
         """Accept no new calls, and close the connection after the last pending one."""
         self.http2.shutdown()
@@ -114,7 +128,7 @@ class Channel(asyncio.Protocol):
             self._fault = TlsFault(REQUIRES_TLS)
             self._transport.abort()
             return
-        self._last_received = self._loop.time()
+        self.last_received = self._silent_since = self._loop.time()
         self._ping_sent = None
         self.http2.feed(data, now())
         if not self.ready.done() and not self.http2.closed:
@@ -165,7 +179,7 @@ class Channel(asyncio.Protocol):
     def _start_timers(self) -> None:
         """Start the timers for a new call: for its deadline, and for pings."""
         if self._ping_timer is None:
-            self._last_received = self._loop.time()
+            self._silent_since = self._loop.time()
             self._ping_timer = self._loop.call_later(PING_AFTER, self._ping_if_silent)
         self._schedule_deadline()
 
@@ -190,14 +204,14 @@ class Channel(asyncio.Protocol):
             return
         moment = self._loop.time()
         if self._ping_sent is not None and moment - self._ping_sent >= PING_TIMEOUT:
-            self.http2.lost(f"the server did not answer for {moment - self._last_received:.0f} s")
+            self.http2.lost(f"the server did not answer for {moment - self._silent_since:.0f} s")
             if self._transport is not None:
                 self._transport.abort()
             return
-        if self._ping_sent is None and moment - self._last_received >= PING_AFTER:
+        if self._ping_sent is None and moment - self._silent_since >= PING_AFTER:
             self._ping_sent = moment
             self.http2.ping(_on_pong)
-        next_check = self._ping_sent + PING_TIMEOUT if self._ping_sent is not None else self._last_received + PING_AFTER
+        next_check = self._ping_sent + PING_TIMEOUT if self._ping_sent is not None else self._silent_since + PING_AFTER
         self._ping_timer = self._loop.call_later(max(next_check - moment, 0.01), self._ping_if_silent)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ostraka.client.tls import Tls, tls_fault
@@ -195,9 +195,16 @@ class Endpoints:
             self._tls = Tls()
         return Endpoint(address, self._tls if address.tls else None)
 
-    async def next(self, loop: asyncio.AbstractEventLoop, deadline: float, avoid: Endpoint | None = None) -> Endpoint:
+    async def next(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        deadline: float,
+        avoid: Endpoint | None = None,
+        heard_since: float | None = None,
+    ) -> Endpoint:
         """The next connected endpoint. `avoid` is returned only if there is no other.
 
+        `heard_since`: endpoints that have been silent since this time are probed, and left out until they answer.
         Waits for a connection until `deadline` (by the loop's clock). Raises Unavailable when none can be made.
         """
         began = loop.time()
@@ -208,20 +215,29 @@ class Endpoints:
             for endpoint in self.each:
                 if not endpoint.connected and endpoint.retry_at <= now:
                     endpoint.connect(loop)
-            found = self._pick(now, avoid)
+            probes = {} if heard_since is None else self._probe(heard_since)
+            found = self._pick(now, avoid, probes)
             if found is not None:
                 return found
             if now >= deadline or all(each.failure and each.failed_at >= began for each in self.each):
                 raise self.unavailable()
-            connecting = [each.connecting for each in self.each if each.connecting is not None]
-            if connecting:
-                await asyncio.wait(connecting, timeout=deadline - now, return_when=asyncio.FIRST_COMPLETED)
+            pending = [*probes.values(), *(each.connecting for each in self.each if each.connecting is not None)]
+            if pending:
+                await asyncio.wait(pending, timeout=deadline - now, return_when=asyncio.FIRST_COMPLETED)
             else:
                 next_retry = min(each.retry_at for each in self.each)
                 await asyncio.sleep(max(min(next_retry, deadline) - now, 0.001))
 
-    def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
-        connected = [each for each in self.each if each.connected]
+    def _probe(self, since: float) -> dict[Endpoint, asyncio.Future[None]]:
+        """Probe the connected endpoints that have been silent since this time, if there is a choice."""
+        return {
+            each: each.channel.probe()
+            for each in self.each
+            if len(self.each) > 1 and each.channel is not None and each.channel.last_received < since and each.connected
+        }
+
+    def _pick(self, now: float, avoid: Endpoint | None, silent: Container[Endpoint]) -> Endpoint | None:
+        connected = [each for each in self.each if each.connected and each not in silent]
         if not connected:
             return None
         if len(connected) > 1:

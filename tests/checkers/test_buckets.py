@@ -28,6 +28,18 @@ SET_VIOLATIONS = {
         ("a", "remove", ("k", (1,))),
         ("b", "final", "k", (1,)),
     ],
+    "has returned": [
+        ("b", "add", ("k", 1), Type.INFO),
+        ("a", "read", "k", (1,)),
+        ("a", "remove", ("k", (1,))),
+        ("b", "final", "k", (1,)),
+    ],
+    "is back": [
+        ("b", "add", ("k", 1), Type.INFO),
+        ("a", "read", "k", (1,)),
+        ("a", "remove", ("k", (1,))),
+        ("a", "read", "k", (1,)),
+    ],
     "never added": [("b", "read", "k", (1,))],
     "its addition was refused": [("a", "add", ("k", 1), Type.FAIL), ("b", "read", "k", (1,))],
     "read your writes does not hold": [("a", "add", ("k", 1)), ("a", "read", "k", ())],
@@ -54,13 +66,13 @@ def test_violations_of_sets_are_found(violation):
 
 
 def test_differing_replicas_are_no_violation():
-    """Without a session, a read may be old. An addition without an answer may happen after the removal."""
+    """Without a session, a read may be old. An addition without an answer may happen late, or never."""
     calls = [
         ("b", "add", ("k", 1)),
         ("b", "read", "k", ()),
         ("c", "add", ("k", 2), Type.INFO),
-        ("a", "read", "k", (1, 2)),
-        ("b", "remove", ("k", (2,))),
+        ("c", "add", ("k", 3), Type.INFO),
+        ("a", "read", "k", (1,)),
         ("d", "remove", ("k", (1,)), Type.INFO),
         ("a", "read", "k", ()),
         ("a", "read", "k", (2,)),

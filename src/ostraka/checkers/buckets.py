@@ -58,9 +58,9 @@ def _check_final(
     """Check that a last read has all acknowledged elements, except for removed ones."""
     for element, add in adds.items():
         removed = removals.get(element, [])
-        if element[0] != read.argument or add.type is not Type.OK:
-            continue  # Without an answer, an addition may happen at any time, also after a removal.
-        if element not in found and not removed:
+        if element[0] != read.argument:
+            continue
+        if element not in found and not removed and add.type is Type.OK:
             yield Failure(f"{element} was acknowledged, and is lost", (add, read))
         acknowledged = [each for each in removed if each.type is Type.OK]
         if element in found and acknowledged:
@@ -110,9 +110,8 @@ class _Sessions:
                     how = _guarantee(seen[element], operation.process)
                     yield Failure(f"{element} is missing: {how} does not hold", (seen[element], operation))
             for element in sorted(found & gone.keys()):
-                if self._adds[element].type is Type.OK:
-                    why = f"{element} is back, though this session has seen its removal"
-                    yield Failure(f"{why}: monotonic reads do not hold", (gone[element], operation))
+                why = f"{element} is back, though this session has seen its removal"
+                yield Failure(f"{why}: monotonic reads do not hold", (gone[element], operation))
             gone.update(dict.fromkeys(missing, operation))
             for element in found:
                 for each, source in self._needs.get(element, {}).items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete
@@ -176,3 +177,14 @@ def test_an_owner_at_the_limit_of_its_transfers_refuses_more():
     change(cluster, 2, Add(1 << 53))
     change(cluster, 1, Add(-1))  # Member 1 gets half of the rights.
     assert isinstance(cluster.ask(2, Change(1, b"key", Add(1 - (1 << 53)))), NotExecuted)
+
+
+def test_the_rights_in_a_new_bucket_can_be_used_during_a_partition():
+    """The partition begins before anti-entropy has confirmed any actor."""
+    cluster = ready(3, bucket(BOUNDED, 1, 1, 1))
+    cluster.buckets += (msgspec.structs.replace(cluster.buckets[0], name="new", number=2),)
+    for member in cluster.members.values():
+        cluster.tell(member)
+    assert cluster.ask(1, Change(2, b"key", Add(5))).value == 5
+    cluster.divide([1], [2, 3])
+    assert cluster.ask(1, Change(2, b"key", Add(-5))).value == 0

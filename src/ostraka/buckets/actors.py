@@ -50,5 +50,7 @@ def when_confirmed(replica: BucketReplica, bucket: Bucket, key: bytes, then: Cal
 
     if is_confirmed(replica, bucket, partition):
         then()
+    elif replica.actor(number, partition) not in replica.knowledge(number, partition).newest():
+        decide(None)  # The actor is in no context here. So a new one costs nothing, and is confirmed at once.
     else:
         survey(replica, bucket, key, decide)

@@ -85,8 +85,8 @@ def _check_rights(write: Write, place: Place, amount: int) -> None:
         raise Refused(f"The counter is {total}, so {amount} can't be subtracted. Nothing was changed.")
     if amount > own:
         raise TooFewRights(
-            f"The counter is {total}, but this member can subtract at most {own}. Other members hold the rest. Nothing "
-            "was changed. Subtract less, ask another member, or try again when this member can reach the others.",
+            f"The counter is {total}, but this member can subtract at most {own}. For the rest it needs other "
+            "members. Nothing was changed. Subtract less, ask another member, or try again when all can be reached.",
             place,
             amount,
         )

@@ -425,3 +425,27 @@ def test_a_replica_says_that_a_write_is_durable_only_after_its_save():
     save = next(each for each in effects if isinstance(each, Save))
     answers = [each for each in effects if isinstance(each, Send) and isinstance(each.message, Written)]
     assert [(each.message.durable, each.after) for each in answers] == [(False, 0), (True, save.token)]
+
+
+def test_a_late_first_attempt_is_refused_after_its_retry_was_forgotten(monkeypatch):
+    monkeypatch.setattr(retries, "MAX_REMEMBERED", 3)
+    cluster = ready(3, bucket(COUNTER, 2, 3, 3))
+    assert cluster.ask(1, Change(1, b"key", Add(100), request=b"id", age=SECOND)).value == 100
+    for number in range(5):
+        cluster.ask(1, Change(1, b"key", Add(1), request=b"%d" % number))
+    for member in cluster.members:
+        assert isinstance(cluster.ask(member, Change(1, b"key", Add(100), request=b"id")), OutcomeUnknown)
+    assert cluster.ask(1, Get(1, b"key")).value == 105
+
+
+@pytest.mark.parametrize("quorum", [1, 2])
+def test_an_outdated_row_is_no_reason_to_refuse_a_change(quorum):
+    """With R = 1, only a client that has observed the addition can expect this."""
+    cluster = ready(3, bucket(BOUNDED, quorum, quorum, quorum))
+    cluster.run(3)
+    cluster.cut = {frozenset((1, 3))}  # Member 3 misses the addition.
+    added = cluster.ask(1, Change(1, b"key", Add(5)))
+    cluster.cut = set()
+    observed = added.seen if quorum == 1 else None
+    assert cluster.ask(3, Change(1, b"key", Add(-1), observed=observed)).value == 4
+    assert "The counter is 4, so 5 can't be subtracted" in str(cluster.ask(3, Change(1, b"key", Add(-5))))

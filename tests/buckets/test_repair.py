@@ -375,6 +375,16 @@ def test_a_session_reads_its_own_writes():
     assert cluster.ask(2, Get(1, b"key", session=done.session)).value == (b"x",), "the replica fetches it first"
 
 
+def test_a_scan_belongs_to_its_session():
+    cluster, done = cut_off(Session())
+    part = partition_of(b"key")
+    assert isinstance(cluster.ask(2, Scan(1, part, session=done.session)), TooFewReplicas)
+    scanned = cluster.ask(1, Scan(1, part, session=Session()))
+    assert isinstance(cluster.ask(2, Get(1, b"key", session=scanned.session)), TooFewReplicas)
+    cluster.heal()
+    assert [row[:2] for row in cluster.ask(2, Scan(1, part, session=done.session)).rows] == [(b"key", (b"x",))]
+
+
 def test_a_session_does_not_wait_while_another_member_gets_hints():
     cluster, done = cut_off(Session())
     cluster.heal()

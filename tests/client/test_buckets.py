@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, calls
+from ostraka.client import AsyncClient, BucketSession, calls
 from ostraka.client.buckets import CHANGE, AsyncBucket, AsyncCounter, Quorums, plain
-from ostraka.errors import Refused, Unavailable
+from ostraka.errors import Refused, TooFewReplicas, Unavailable
 
 from .scripted import Server
 
@@ -77,3 +77,29 @@ async def test_a_change_is_not_sent_to_a_member_that_is_paused(monkeypatch):
         paused.speak()
         await cart.insert("x")
         assert asked[4:] == [paused]
+
+
+async def test_a_refused_change_is_retried_as_a_first_attempt_until_its_timeout():
+    ages = []
+
+    async def unary(path, request, timeout):
+        ages.append(request.age_ms)
+        if len(ages) < 3:
+            raise TooFewReplicas("W = 2 can't be reached")
+        return etcd.BucketChangeResponse()
+
+    scripted = SimpleNamespace(unary=unary, loop=asyncio.get_running_loop(), timeout=60)
+    await AsyncBucket(scripted, "cart", Quorums(), None).set("alice").insert("x")
+    assert ages == [0, 0, 0]
+
+
+async def test_a_scan_continues_its_session():
+    sent = []
+
+    async def unary(path, request, **options):
+        sent.append(request.session)
+        return etcd.BucketScanResponse(session=b"" if request.part else b"new")  # Earlier versions return none.
+
+    session = BucketSession(b"old")
+    assert not [pair async for pair in AsyncBucket(SimpleNamespace(unary=unary), "cart", Quorums(), session).scan()]
+    assert (sent[:3], session.token) == ([b"old", b"new", b"new"], b"new")

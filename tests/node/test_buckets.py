@@ -7,11 +7,11 @@ import pytest
 from ostraka.buckets.operations import Add
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get
-from ostraka.buckets.ring_changes import drop
+from ostraka.buckets.ring_changes import drop, join
 from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
-from ostraka.errors import Overloaded, Refused, TooFewReplicas
-from ostraka.model.buckets import ValueType
+from ostraka.errors import NotExecuted, Overloaded, Refused, TooFewReplicas
+from ostraka.model.buckets import RingMember, ValueType
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
@@ -141,6 +141,28 @@ def test_nobody_waits_for_a_member_whose_disk_is_lost(cluster):
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
     with pytest.raises(Refused, match="no other member could store the data"):
         drop(drop(drop(ring(cluster), 1), 2), 3)
+
+
+def test_a_dropped_member_can_join_the_ring_again():
+    cluster = with_bucket(Cluster())
+    cluster.do(c.DeleteBucket("hits"))
+    cluster.do(c.CreateBucket("pairs", ValueType.COUNTER, 2, 2, 2, 2, False, (1, 2, 3)))
+    for change in (lambda now: drop(now, 3), lambda now: join(now, RingMember(3))):
+        cluster.do(c.ChangeRing(change(ring(cluster))))
+        cluster.until(lambda: not ring(cluster).before)
+    cluster.wait(4)
+    for key in range(9):
+        assert isinstance(ask(cluster, 1 + key % 3, Change(2, b"%d" % key, Add(1))), Changed)
+
+
+def test_a_request_can_be_withdrawn_until_it_begins(cluster):
+    """A member that was paused reads a request together with its cancellation. The client has gone on long ago."""
+    answers = []
+    withdraw = cluster.nodes[1].buckets.ask(Change(1, b"k", Add(5)), lambda *got: answers.append(got))
+    withdraw()
+    assert add(cluster, 1, b"k") == 1
+    withdraw()
+    assert [(reply, type(error)) for reply, error in answers] == [(None, NotExecuted)]
 
 
 def test_a_member_that_lags_in_the_default_group_acknowledges_no_write_to_a_deleted_bucket(monkeypatch):

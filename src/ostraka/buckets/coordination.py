@@ -6,7 +6,6 @@ Only owners coordinate. So the coordinator's disk is always the first one that h
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -101,26 +100,38 @@ def _objection(bucket: Bucket, request: BucketRequest) -> str | None:
 def _coordinate(
     replica: BucketReplica, bucket: Bucket, partition: int, request: BucketRequest, wall_clock: int, reply: Reply
 ) -> None:
-    if isinstance(request, Scan):
-        scanning.begin(replica, bucket, request, reply)
-        return
-
     def proceed(refusal: OstrakaError | None) -> None:
         if refusal is not None:
             reply(refusal)
+        elif isinstance(request, Scan):
+            scanning.begin(replica, bucket, request, reply)
         elif isinstance(request, Get):
             reading.begin(replica, bucket, request, reply)
         else:
-            _, durable_write = writing.quorum_sizes(bucket, request)
-            when_fetched(replica, bucket, request, durable_write, partial(write, request))
+            _change(replica, bucket, request, wall_clock, reply)
 
-    def write(change: Change, refusal: OstrakaError | None) -> None:
+    when_caught_up(replica, bucket, partition, request.session, proceed)
+
+
+def _change(
+    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, was_refused: bool = False
+) -> None:
+    """Execute a change. If the own row rules it out, as a counter that is too low, try again with the others' rows."""
+
+    def write(refusal: OstrakaError | None) -> None:
         if refusal is not None:
             reply(refusal)
         else:
-            writing.begin(replica, bucket, change, wall_clock, reply)
+            writing.begin(replica, bucket, request, wall_clock, reply if was_refused else check)
 
-    when_caught_up(replica, bucket, partition, request.session, proceed)
+    def check(result: BucketReply | OstrakaError) -> None:
+        if isinstance(result, Refused):
+            _change(replica, bucket, request, wall_clock, reply, was_refused=True)
+        else:
+            reply(result)
+
+    _, durable_write = writing.quorum_sizes(bucket, request)
+    when_fetched(replica, bucket, request, durable_write, write, was_refused)
 
 
 def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None:

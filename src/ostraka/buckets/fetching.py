@@ -29,14 +29,17 @@ Then = Callable[[OstrakaError | None], None]
 """Is called with None if the replica has the necessary writes, otherwise with the reason to refuse the change."""
 
 
-def when_fetched(replica: BucketReplica, bucket: Bucket, request: Change, durable_write: int, then: Then) -> None:
+def when_fetched(
+    replica: BucketReplica, bucket: Bucket, request: Change, durable_write: int, then: Then, was_refused: bool = False
+) -> None:
     """Call `then` once the replica has all writes of the key that the client has read, or may have read.
 
     A client without a context may have read the key with R. So R owners are asked, but no more than the write needs.
+    `was_refused`: the replica's own row has ruled out the change, but that row may be outdated.
     """
     if request.seen is not None:
         fetching = _Fetching(replica, bucket, request.key, request.seen, 1, then)
-    elif loses_to_concurrent(bucket.type, request.operation):
+    elif was_refused or loses_to_concurrent(bucket.type, request.operation):
         owners = replica.owners(bucket, partition_of(request.key)).coordinators
         read = min(bucket.read, durable_write, sum(map(replica.is_reachable, owners)))
         fetching = _Fetching(replica, bucket, request.key, request.observed or Seen({}), read, then)

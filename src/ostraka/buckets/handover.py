@@ -33,7 +33,7 @@ class Handover:
 
     def __init__(self, replica: BucketReplica) -> None:
         self._replica: Final = replica
-        self.gone: Final[set[NodeId]] = set()  # Members that have left the cluster, and never come back.
+        self.gone: Final[set[NodeId]] = set()  # Members that were removed from the cluster, or dropped.
         # For each bucket and peer: the start of the last complete comparison of each partition.
         self._compared: Final[dict[tuple[Count, NodeId], dict[int, Instant]]] = {}
         self._gaps: Final[dict[tuple[Count, int], tuple[Instant, Context]]] = {}  # The time when each was found.
@@ -45,11 +45,12 @@ class Handover:
         self._missing.clear()
         self._epoch_began = self._replica.now
 
-    def leave(self, members: set[NodeId]) -> None:
-        """Note members that have left the cluster. The others no longer wait for their data."""
-        if members - self.gone:
+    def set_members(self, ring: set[NodeId], present: set[NodeId]) -> None:
+        """Note members of the ring that are not present. Nobody waits for their data, unless they join again."""
+        if ring - present - self.gone:
             self._replica.requests.lose(self._replica.now)
-        self.gone.update(members)
+        self.gone.update(ring)
+        self.gone.difference_update(present)
         self._missing.clear()
 
     def _needed(self, owners: Owners) -> set[NodeId]:
@@ -126,7 +127,7 @@ class Handover:
 def on_configure(replica: BucketReplica, event: Configure) -> None:
     """Adopt the newest ring and buckets."""
     ring_members = {each.member for each in (*event.ring.members, *event.ring.before)}
-    replica.handover.leave(ring_members - set(event.members))
+    replica.handover.set_members(ring_members, set(event.members))
     replica.data.stores_deltas = event.stores_deltas
     adopt_buckets(replica, event.buckets)
     adopt_ring(replica, event.ring)

@@ -67,6 +67,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
     limit: int = 1000  # The maximum number of keys to look at, deleted ones included: from 1 to 1000.
     read: int = 0
     waits: bool = False  # Wait also for all other owners that can be reached.
+    session: Session | None = None
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -99,6 +100,7 @@ class Scanned(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     rows: tuple[tuple[bytes, Any, Seen], ...]  # Keys that exist, with their values.
     next: bytes | None  # Continue with this as `after`; None: the partition has no more keys.
+    session: Session | None = None  # None: the request had none.
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -114,7 +116,7 @@ BucketReply = Found | Changed | Scanned
 def received(reply: BucketReply) -> BucketReply:
     """A reply that was decoded: its values get the types that `values.value` gives them."""
     if isinstance(reply, Scanned):
-        return Scanned(tuple((key, _typed(value), seen) for key, value, seen in reply.rows), reply.next)
+        return msgspec.structs.replace(reply, rows=tuple((key, _typed(value), seen) for key, value, seen in reply.rows))
     return msgspec.structs.replace(reply, value=_typed(reply.value))
 
 
@@ -154,8 +156,8 @@ class Ask(Event, frozen=True, gc=False):
 class Configure(Event, frozen=True, gc=False):
     """The newest state of the default group that this member knows: ring, buckets, and members of the cluster.
 
-    Pass it after a start, and after each change. A member that has left the cluster never comes back, so the others
-    don't wait for its data.
+    Pass it after a start, and after each change. `members` lacks the dropped ones. Nobody waits for the data of a
+    member that is not in it.
     """
 
     ring: Ring

@@ -65,6 +65,8 @@ class RememberedRequests:
     def __init__(self, store: Store, now: Instant) -> None:
         self._store: Final = store
         self._times: Final[deque[Instant]] = deque()  # The times at which requests were remembered since the start.
+        # Places of the last requests with retries. They are few, so they are kept far longer than in the table.
+        self._retried: Final[dict[bytes, None]] = {}
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
 
@@ -87,8 +89,16 @@ class RememberedRequests:
         """True if the replica may have forgotten a request that it has got since this time."""
         return since <= self._forgotten
 
+    def was_retried(self, place: bytes) -> bool:
+        """True if a retry of this request has arrived. Its first attempt has no age that shows how late it is."""
+        return place in self._retried
+
     def remember(self, place: bytes, dot: Dot | None, now: Instant, attempt: Count = 0) -> None:
         """Remember a request, and forget the oldest one if there are too many."""
+        if attempt:
+            self._retried[place] = None
+            if len(self._retried) > MAX_REMEMBERED:
+                del self._retried[next(iter(self._retried))]
         is_new = self._store.get(place) is None
         self._store.put(place, _encode(Remembered(dot, attempt)))
         if not is_new:
@@ -114,7 +124,7 @@ def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then
     if found is not None and found.dot is not None:
         then(found.dot)
     elif request.age == 0 or not request.request:
-        if found is None:
+        if found is None and not replica.requests.was_retried(place):
             then(None)
         else:
             then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))

@@ -7,15 +7,17 @@ others, with more and shorter replies.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import reduce
 from typing import TYPE_CHECKING, Final
 
-from ostraka.buckets.causality import Seen
+from ostraka.buckets.causality import Seen, joined
 from ostraka.buckets.data import merged
 from ostraka.buckets.messages import ReadRows, Row, RowsRead
 from ostraka.buckets.quorum_reads import QuorumRead, Reply
-from ostraka.buckets.requests import Scan, Scanned
+from ostraka.buckets.requests import Scan, Scanned, Session
+from ostraka.buckets.sessions import after_seeing, join
 from ostraka.buckets.store import row_key
-from ostraka.buckets.values import is_deleted, value
+from ostraka.buckets.values import Cell, is_deleted, value
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import NodeId
@@ -72,7 +74,16 @@ class _Scanning(QuorumRead):
         exist = [
             (key, value(self._bucket.type, cell), Seen(cell.context)) for key, cell in rows if not is_deleted(cell)
         ]
-        return Scanned(tuple(exist), None if end is None else found[-1])
+        return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found))
+
+    def _session_after(self, keys: list[bytes]) -> Session | None:
+        """The client's session after it has read these rows."""
+        if self._request.session is None or not keys:
+            return self._request.session
+        rows = [self._rows[key] for key in keys]
+        together = Row(Cell(reduce(joined, [row.cell.context for row in rows])), join(*(row.after for row in rows)))
+        deleted = self._replica.data.deleted
+        return after_seeing(self._request.session, self._bucket.number, self._partition, together, deleted)
 
 
 def on_read_rows(replica: BucketReplica, sender: NodeId, message: ReadRows) -> None:

@@ -17,12 +17,13 @@ import secrets
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from ostraka.api import etcd
 from ostraka.client.calls import BUCKET_CHANGE, FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, MIN_ATTEMPT_TIMEOUT, Calls
 from ostraka.client.operations import Key, ValueData, as_bytes
-from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
+from ostraka.errors import NotExecuted, OutcomeUnknown, Refused, TooFewReplicas
 
 GET: Final = "/ostraka.v1.Buckets/Get"
 CHANGE: Final = BUCKET_CHANGE
@@ -132,7 +133,7 @@ class AsyncBucket:
         async with session._turn:
             request.session, request.begin_session = session.token, True
             reply = await call()
-            session.token = reply.session
+            session.token = reply.session or session.token  # Earlier versions return none for a scan.
             return reply
 
     async def _change(self, request: Any, timeout: float | None) -> Any:
@@ -149,16 +150,18 @@ class AsyncBucket:
             try:
                 return await calls.unary(CHANGE, request, left)
             except NotExecuted as error:
-                if unknown is not None:
-                    raise unknown from error  # This attempt was refused, but an earlier one may have been executed.
-                raise
+                if not isinstance(error, TooFewReplicas) or calls.loop.time() + MIN_ATTEMPT_TIMEOUT >= deadline:
+                    if unknown is not None:
+                        raise unknown from error  # This attempt was refused, but an earlier one may have been executed.
+                    raise
             except OutcomeUnknown as error:
                 if type(error) is not OutcomeUnknown or calls.loop.time() + pause >= deadline:
                     raise
                 unknown = error
             await asyncio.sleep(pause)
             pause = min(2 * pause, MAX_RETRY_PAUSE)
-            request.age_ms = max(1, int(1000 * (calls.loop.time() - began)))
+            if unknown is not None:
+                request.age_ms = max(1, int(1000 * (calls.loop.time() - began)))
 
 
 class _Row:
@@ -388,7 +391,7 @@ class AsyncBucketScan:
             request = etcd.BucketScanRequest(
                 bucket=bucket.name, part=self._part, after=self._after, read=bucket.quorums.read
             )
-            reply = await bucket._calls.unary(SCAN, request, writes=False)
+            reply = await bucket._in_session(request, partial(bucket._calls.unary, SCAN, request, writes=False))
             self._page.extend([(pair.key, plain(pair.value)) for pair in reply.pairs])
             self._after = reply.next
             self._part += not reply.next

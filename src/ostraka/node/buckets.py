@@ -34,7 +34,7 @@ from ostraka.database.commands import (
     SetSessionKey,
     encode,
 )
-from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, Refused, StorageError
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, Refused, StorageError
 from ostraka.model import effects, events
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.effects import Effect, Record
@@ -60,6 +60,8 @@ TABLE_CACHE_BYTES: Final = 32 << 20  # Maximum size of the cached rows.
 
 Answered = Callable[[BucketReply | None, OstrakaError | None], None]
 """Called once, with the reply, or with an error that says whether the request was executed."""
+Withdraw = Callable[[], None]
+"""Cancels a request, unless it has begun."""
 
 
 _ACTOR: Final = b"\x00actor"
@@ -105,8 +107,8 @@ class BucketDriver(Driver):
             return host.dice.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk
 
-    def ask(self, request: BucketRequest | Announce, answered: Answered) -> None:
-        """Coordinate a client's request."""
+    def ask(self, request: BucketRequest | Announce, answered: Answered) -> Withdraw | None:
+        """Coordinate a client's request. Returns None if it is refused at once."""
         failed = self._host.failed
         if failed is not None:
             self._host.clock.call_soon(partial(answered, None, stopped_error(failed)))
@@ -116,7 +118,16 @@ class BucketDriver(Driver):
         else:
             self._token += 1
             self._answers[self._token] = answered
-            self.add_event(Ask(self._token, request, self._wall_clock()))
+            event = Ask(self._token, request, self._wall_clock())
+            self.add_event(event)
+            return partial(self._withdraw, event)
+        return None
+
+    def _withdraw(self, event: Ask) -> None:
+        """After a pause, a change arrives together with its cancellation. It would undo the client's later ones."""
+        if event.token in self._answers and event in self._events:
+            self._events.remove(event)
+            self._answers.pop(event.token)(None, NotExecuted("the request was cancelled; nothing was done"))
 
     def received(self, sender: NodeId, message: msgspec.Raw) -> None:
         self.add_event(events.Receive(sender, _decode(message)))
@@ -223,10 +234,10 @@ class Buckets:
         """The bucket of this name; None if this node does not know it, or is still opening it."""
         return self._by_name.get(name)
 
-    def ask(self, request: BucketRequest, answered: Answered) -> None:
+    def ask(self, request: BucketRequest, answered: Answered) -> Withdraw | None:
         """Coordinate a client's request for an existing bucket."""
         assert self.driver is not None, "`get` returns a bucket only after the replica has been opened"
-        self.driver.ask(request, answered)
+        return self.driver.ask(request, answered)
 
     def announce_deletion(self, before: Sequence[Bucket], then: Callable[[], None]) -> None:
         """Call `then` once all members that can be reached know which of these buckets have been deleted."""

@@ -265,7 +265,7 @@ class Buckets:
         elif read == bucket.replicas and self.member.buckets is not None:
             # After the loss of a member, there may be fewer owners than replicas.
             read = self.member.buckets.owners_of(bucket)
-        return Scan(bucket.number, ask.part, ask.after or None, limit, read, ask.complete)
+        return Scan(bucket.number, ask.part, ask.after or None, limit, read, ask.complete, self._session(ask))
 
     def _session(self, ask: Any) -> Session | None:
         key, buckets = self._session_key(), self.member.buckets
@@ -286,12 +286,15 @@ class Buckets:
     def _session_key(self) -> bytes:
         return b"" if self.member.buckets is None else self.member.buckets.session_key
 
+    def _session_token(self, session: Session | None) -> bytes:
+        return b"" if session is None else self._sessions.pack(session, 0, self._session_key())
+
     def _found(self, bucket: Bucket, reply: Found | Changed) -> bytes:
         # Both responses have the same fields.
         response = etcd.BucketGetResponse(
             value=value_message(bucket.type, reply.value),
             context=self._contexts.pack(reply.seen, bucket.number),
-            session=b"" if reply.session is None else self._sessions.pack(reply.session, 0, self._session_key()),
+            session=self._session_token(reply.session),
         )
         return bytes(response.SerializeToString())
 
@@ -302,7 +305,8 @@ class Buckets:
             )
             for key, value, seen in reply.rows
         ]
-        return bytes(etcd.BucketScanResponse(pairs=pairs, next=reply.next or b"").SerializeToString())
+        response = etcd.BucketScanResponse(pairs=pairs, next=reply.next, session=self._session_token(reply.session))
+        return bytes(response.SerializeToString())
 
 
 class _ListCall(PendingCall):
@@ -445,7 +449,7 @@ class _DataCall(PendingCall):
             if not self.ended():
                 self.refuse((Status.INVALID_ARGUMENT, f"ostraka: {error}"))
             return
-        self.member.buckets.ask(request, partial(self.call.attempt, self._done, bucket))
+        self.call.on_cancel = self.member.buckets.ask(request, partial(self.call.attempt, self._done, bucket))
 
     def _done(self, bucket: Bucket, reply: BucketReply | None, error: OstrakaError | None) -> None:
         if self.ended():

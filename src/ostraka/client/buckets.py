@@ -21,7 +21,14 @@ from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from ostraka.api import etcd
-from ostraka.client.calls import BUCKET_CHANGE, FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, MIN_ATTEMPT_TIMEOUT, Calls
+from ostraka.client.calls import (
+    BUCKET_CHANGE,
+    FIRST_RETRY_PAUSE,
+    MAX_RETRY_PAUSE,
+    MIN_ATTEMPT_TIMEOUT,
+    Calls,
+    attempt_timeout,
+)
 from ostraka.client.operations import Key, ValueData, as_bytes
 from ostraka.errors import NotExecuted, OutcomeUnknown, Refused, TooFewReplicas
 
@@ -144,9 +151,7 @@ class AsyncBucket:
         pause = FIRST_RETRY_PAUSE
         unknown: OutcomeUnknown | None = None
         while True:
-            left = max(deadline - calls.loop.time(), FIRST_RETRY_PAUSE)
-            if left > 2 * MIN_ATTEMPT_TIMEOUT:
-                left /= 2  # Keep the other half for another attempt, if there is no answer.
+            left = attempt_timeout(max(deadline - calls.loop.time(), FIRST_RETRY_PAUSE), may_repeat=True)
             try:
                 return await calls.unary(CHANGE, request, left)
             except NotExecuted as error:

@@ -208,9 +208,7 @@ class Calls:
                 await asyncio.sleep(FIRST_RETRY_PAUSE)
                 continue
             assert endpoint.channel is not None, "`next` returns connected endpoints"
-            left = deadline - loop.time()
-            if may_repeat and len(self.endpoints.each) > 1 and left > 2 * MIN_ATTEMPT_TIMEOUT:
-                left /= 2  # The other half is for another endpoint, if this one does not answer.
+            left = attempt_timeout(deadline - loop.time(), may_repeat and len(self.endpoints.each) > 1)
             began = loop.time()
             attempt = endpoint.channel.unary(path, body, now() + int(left * SECOND), [*metadata, *token])
             if self.on_attempt is not None:
@@ -316,6 +314,11 @@ class Calls:
             if self._background:
                 await asyncio.wait(self._background)
             await self.endpoints.close()
+
+
+def attempt_timeout(left: float, may_repeat: bool) -> float:
+    """The seconds for one attempt. Half of the time that is left is kept for another one, if there is no answer."""
+    return left / 2 if may_repeat and left > 2 * MIN_ATTEMPT_TIMEOUT else left
 
 
 async def observed(attempt: Coroutine[Any, Any, Outcome], ended: Ended) -> Outcome:

@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from ostraka import errors
-from ostraka.cli import auth, bench, bucket, keys, keyspace, lease, member, request, snapshot, wal
+from ostraka.cli import request
 from ostraka.cli.__main__ import INTERRUPTED, USAGE, main
+from ostraka.cli.commands import TOP_LEVEL, Group
 from ostraka.client.operations import prefix_end
 from ostraka.transport.http2 import frames
 
@@ -39,13 +40,9 @@ def test_the_documentation_lists_all_commands(capsys):
             assert main([*name.split(), "--help"]) == 0
         shown = "members" if name == "member list" else name
         assert f"ostraka {shown}" in capsys.readouterr().out
-    modules = {"lease": lease, "member": member, "wal": wal, "keys": keys, "snapshot": snapshot}
-    modules |= {"keyspace": keyspace, "bench": bench, "bucket": bucket}
-    usages = {name: module.USAGE for name, module in modules.items()}
-    usages |= {"user": auth.USER_USAGE, "role": auth.ROLE_USAGE, "auth": auth.AUTH_USAGE}
-    groups = {"": USAGE, **{f"{name} ": usage for name, usage in usages.items()}}
-    existing = {prefix + found for prefix, text in groups.items() for found in re.findall("^  ([a-z-]+)  ", text, re.M)}
-    assert existing - usages.keys() == set(named)
+    groups = {name: each for name, each in TOP_LEVEL.commands.items() if isinstance(each, Group)}
+    inner = {f"{name} {command}" for name, group in groups.items() for command in group.commands}
+    assert (TOP_LEVEL.commands.keys() - groups.keys()) | inner == set(named)
 
 
 def test_the_documentation_lists_all_exit_codes():

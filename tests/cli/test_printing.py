@@ -11,7 +11,8 @@ from collections.abc import Iterator
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.__main__ import FUNCTIONS, main
+from ostraka.cli.__main__ import main
+from ostraka.cli.commands import TOP_LEVEL
 from ostraka.cli.kv import delete, get, put
 from ostraka.cli.request import command_parser
 from ostraka.cli.serve import configure
@@ -100,7 +101,7 @@ def test_help_works_with_any_encoding_and_with_a_closed_pipe(variables: dict[str
     program = f"""if True:
         import os, sys
         from ostraka.cli.__main__ import main
-        for name in {sorted(FUNCTIONS)}:
+        for name in {sorted(TOP_LEVEL.commands)}:
             try:
                 main([name, "--help"])
             except SystemExit:
@@ -113,7 +114,7 @@ def test_help_works_with_any_encoding_and_with_a_closed_pipe(variables: dict[str
     environment = {**os.environ, **variables}
     done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=False)
     assert (done.returncode, done.stderr) == (1, b"")
-    assert done.stdout.count(b"sage: ostraka") >= len(FUNCTIONS) - 1
+    assert done.stdout.count(b"sage: ostraka") >= len(TOP_LEVEL.commands) - 1
 
 
 @pytest.mark.parametrize(

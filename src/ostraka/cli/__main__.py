@@ -8,94 +8,10 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from io import TextIOWrapper
 
-Command = Callable[[Sequence[str]], int]
+from ostraka.cli.commands import TOP_LEVEL, Group
+
 INTERRUPTED = 130  # The exit code after Ctrl-C, as in shells.
-
-USAGE = """\
-Usage: ostraka <command> [options]
-
-  serve        run one member of a cluster; accepts etcd's flags
-  demo         run a local cluster, and kill its leader to show a failover
-  put          set the value of a key
-  get          read a key or a range of keys
-  del          delete a key or a range of keys
-  ls           list keys as paths, like files in directories
-  txn          execute a transaction with conditions
-  compaction   delete the history of keys before a revision
-  keyspace     create, list and show sharded keyspaces
-  bucket       create and use buckets, which both sides of a network partition can write
-  watch        print each change of a key or a range of keys
-  lease        grant, renew, revoke and list leases
-  lock         hold a lock while a command runs
-  elect        be a candidate in a leader election, or observe it
-  user         add, change and list users
-  role         add, change and list roles, with their permissions
-  auth         require a login, or show if one is required
-  status       show the status of each endpoint
-  members      list the members of the cluster
-  member       add, remove, update or promote a member
-  move-leader  transfer the leadership to another member
-  snapshot     save, check and restore backups
-  recover      continue a cluster that has lost its majority, from the data that survives
-  gateway      serve etcd clients locally for a PBFT cluster, and verify its replies
-  keys         create the signing keys of a PBFT cluster
-  doctor       find problems of a cluster, each with its cause and the next step
-  wal          check or print the write-ahead log of a member
-  evidence     list members of a PBFT cluster that are proven to be faulty
-  check        check a recorded history of any database for consistency
-  bench        run a standard benchmark on a cluster
-  simulate     test simulated clusters under faults, in virtual time
-  lab          learn a concept of distributed systems, step by step
-
-`ostraka <command> --help` shows the options of a command, `ostraka --version` the version.
-Exit codes: 0 done, 1 not done, 2 wrong usage, 3 outcome unknown: it may have been done, 130 interrupted.
-"""
-
-
-FUNCTIONS = {
-    "serve": "serve.run",
-    "demo": "demo.main",
-    "put": "kv.put",
-    "get": "kv.get",
-    "del": "kv.delete",
-    "compaction": "kv.compaction",
-    "user": "auth.user",
-    "role": "auth.role",
-    "auth": "auth.auth",
-    "status": "status.status",
-    "members": "member.members",
-    "member": "member.member",
-    "move-leader": "member.move_leader",
-    "txn": "txn.txn",
-    "keyspace": "keyspace.keyspace",
-    "bucket": "bucket.bucket",
-    "ls": "ls.ls",
-    "watch": "watch.watch",
-    "lease": "lease.lease",
-    "lock": "locks.lock",
-    "elect": "locks.elect",
-    "snapshot": "snapshot.snapshot",
-    "recover": "recover.recover",
-    "gateway": "gateway.gateway",
-    "keys": "keys.keys",
-    "doctor": "doctor.doctor",
-    "evidence": "evidence.evidence",
-    "wal": "wal.wal",
-    "check": "check.check",
-    "bench": "bench.bench",
-    "simulate": "simulate.simulate",
-    "lab": "lab.lab",
-}
-"""For each command: its module in `ostraka.cli`, and its function."""
-
-
-def _find_command(name: str) -> Command | None:
-    """Import the function of a command. None if there is no such command."""
-    if name not in FUNCTIONS:
-        return None
-    module, function = FUNCTIONS[name].split(".")
-    found: Command = getattr(import_module(f"ostraka.cli.{module}"), function)
-    return found
+USAGE = TOP_LEVEL.usage("ostraka")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -106,7 +22,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdin.reconfigure(encoding="utf-8", errors="surrogateescape")
     try:
         try:
-            return _run(list(sys.argv[1:] if arguments is None else arguments))
+            return _run("ostraka", TOP_LEVEL, list(sys.argv[1:] if arguments is None else arguments))
         finally:
             if sys.stdout is not None:
                 sys.stdout.flush()
@@ -123,20 +39,32 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
 
 
-def _run(words: list[str]) -> int:
+def _run(path: str, group: Group, words: list[str]) -> int:
+    """Run the command of this group that the first word names. `path`: the words before it."""
     if not words or words[0] in ("-h", "--help", "help"):
-        print(USAGE, end="")
+        print(group.usage(path), end="")
         return 0 if words else 2
-    if words[0] in ("--version", "version"):
+    name, *arguments = words
+    if group is TOP_LEVEL and name in ("--version", "version"):
         import ostraka
 
         print(f"ostraka {ostraka.__version__}{', compiled' if ostraka.is_compiled() else ''}")
         return 0
-    command = _find_command(words[0])
+    command = group.commands.get(name)
     if command is None:
-        print(f"ostraka: there is no command {words[0]!r}; see ostraka --help", file=sys.stderr)
+        print(f"{path}: there is no command {name!r}; see {path} --help", file=sys.stderr)
         return 2
-    return command(words[1:])
+    if isinstance(command, Group):
+        return _run(f"{path} {name}", command, arguments)
+    function = _import(command.function)
+    return _import(group.runner)(f"{path} {name}", function, arguments) if group.runner else function(arguments)
+
+
+def _import(function: str) -> Callable[..., int]:
+    """Import a function only when it is needed, so that each command starts quickly."""
+    module, name = function.split(".")
+    found: Callable[..., int] = getattr(import_module(f"ostraka.cli.{module}"), name)
+    return found
 
 
 if __name__ == "__main__":

@@ -24,66 +24,16 @@ from ostraka.cli.request import (
     command_parser,
     print_error,
     read_input,
-    run_subcommand,
     send_request,
 )
 from ostraka.client import Client
 from ostraka.client.operations import prefix_end
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, Refused, Unauthenticated
 
-USER_USAGE: Final = """\
-Usage: ostraka user <command> [options]
-
-  add           add a user
-  delete        delete a user
-  get           show the roles of a user
-  list          list all users
-  passwd        change the password of a user
-  grant-role    give a role to a user
-  revoke-role   take a role from a user
-
-`ostraka user <command> --help` shows the options of a command.
-"""
-ROLE_USAGE: Final = """\
-Usage: ostraka role <command> [options]
-
-  add                 add a role
-  delete              delete a role, also from all users
-  get                 show the permissions of a role
-  list                list all roles
-  grant-permission    allow a role to read or write keys
-  revoke-permission   take a permission from a role
-
-`ostraka role <command> --help` shows the options of a command.
-"""
-AUTH_USAGE: Final = """\
-Usage: ostraka auth <command> [options]
-
-  enable     require a login for all requests; first add the user root
-  disable    stop requiring a login
-  status     show if a login is required
-
-`ostraka auth <command> --help` shows the options of a command.
-"""
 NO_ROOT_ROLE: Final = "root user does not have root role"
 _SERVICE: Final = "/etcdserverpb.Auth/"
 _FIRST_KEY: Final = b"\0"  # The first possible key.
 _OPEN_END: Final = b"\0"  # As the end of a range: all keys from the first one on.
-
-
-def user(arguments: Sequence[str]) -> int:
-    """Run `ostraka user COMMAND`. Returns the exit code."""
-    return run_subcommand("user", USER_USAGE, USER_COMMANDS, arguments)
-
-
-def role(arguments: Sequence[str]) -> int:
-    """Run `ostraka role COMMAND`. Returns the exit code."""
-    return run_subcommand("role", ROLE_USAGE, ROLE_COMMANDS, arguments)
-
-
-def auth(arguments: Sequence[str]) -> int:
-    """Run `ostraka auth COMMAND`. Returns the exit code."""
-    return run_subcommand("auth", AUTH_USAGE, AUTH_COMMANDS, arguments)
 
 
 def _change(
@@ -389,67 +339,53 @@ def status(arguments: Sequence[str]) -> int:
     return send_request(options, f"{_SERVICE}AuthStatus", etcd.AuthStatusRequest(), lines, table)
 
 
-USER_COMMANDS: Final[dict[str, Subcommand]] = {
-    "add": add_user,
-    "delete": _change(
-        "user delete",
-        "Delete a user.",
-        ("name",),
-        "UserDelete",
-        lambda name: etcd.AuthUserDeleteRequest(name=name),
-        "User {name} deleted",
-    ),
-    "get": get_user,
-    "list": _list("user list", "List all users.", "UserList", etcd.AuthUserListRequest, "users"),
-    "passwd": change_password,
-    "grant-role": _change(
-        "user grant-role",
-        "Give a role to a user.",
-        ("user", "role"),
-        "UserGrantRole",
-        lambda user, role: etcd.AuthUserGrantRoleRequest(user=user, role=role),
-        "Role {role} is granted to user {user}",
-    ),
-    "revoke-role": _change(
-        "user revoke-role",
-        "Take a role from a user.",
-        ("user", "role"),
-        "UserRevokeRole",
-        lambda user, role: etcd.AuthUserRevokeRoleRequest(name=user, role=role),
-        "Role {role} is revoked from user {user}",
-    ),
-}
-ROLE_COMMANDS: Final[dict[str, Subcommand]] = {
-    "add": _change(
-        "role add",
-        "Add a role without permissions.",
-        ("name",),
-        "RoleAdd",
-        lambda name: etcd.AuthRoleAddRequest(name=name),
-        "Role {name} created",
-    ),
-    "delete": _change(
-        "role delete",
-        "Delete a role. All its users lose it.",
-        ("name",),
-        "RoleDelete",
-        lambda name: etcd.AuthRoleDeleteRequest(role=name),
-        "Role {name} deleted",
-    ),
-    "get": get_role,
-    "list": _list("role list", "List all roles.", "RoleList", etcd.AuthRoleListRequest, "roles"),
-    "grant-permission": grant_permission,
-    "revoke-permission": revoke_permission,
-}
-AUTH_COMMANDS: Final[dict[str, Subcommand]] = {
-    "enable": enable,
-    "disable": _change(
-        "auth disable",
-        "Stop requiring a login.",
-        (),
-        "AuthDisable",
-        etcd.AuthDisableRequest,
-        "Authentication Disabled",
-    ),
-    "status": status,
-}
+delete_user: Final = _change(
+    "user delete",
+    "Delete a user.",
+    ("name",),
+    "UserDelete",
+    lambda name: etcd.AuthUserDeleteRequest(name=name),
+    "User {name} deleted",
+)
+list_users: Final = _list("user list", "List all users.", "UserList", etcd.AuthUserListRequest, "users")
+grant_role: Final = _change(
+    "user grant-role",
+    "Give a role to a user.",
+    ("user", "role"),
+    "UserGrantRole",
+    lambda user, role: etcd.AuthUserGrantRoleRequest(user=user, role=role),
+    "Role {role} is granted to user {user}",
+)
+revoke_role: Final = _change(
+    "user revoke-role",
+    "Take a role from a user.",
+    ("user", "role"),
+    "UserRevokeRole",
+    lambda user, role: etcd.AuthUserRevokeRoleRequest(name=user, role=role),
+    "Role {role} is revoked from user {user}",
+)
+add_role: Final = _change(
+    "role add",
+    "Add a role without permissions.",
+    ("name",),
+    "RoleAdd",
+    lambda name: etcd.AuthRoleAddRequest(name=name),
+    "Role {name} created",
+)
+delete_role: Final = _change(
+    "role delete",
+    "Delete a role. All its users lose it.",
+    ("name",),
+    "RoleDelete",
+    lambda name: etcd.AuthRoleDeleteRequest(role=name),
+    "Role {name} deleted",
+)
+list_roles: Final = _list("role list", "List all roles.", "RoleList", etcd.AuthRoleListRequest, "roles")
+disable: Final = _change(
+    "auth disable",
+    "Stop requiring a login.",
+    (),
+    "AuthDisable",
+    etcd.AuthDisableRequest,
+    "Authentication Disabled",
+)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import client_arguments
-from ostraka.cli.request import command_parser, integer, run_subcommand
+from ostraka.cli.request import command_parser, integer
 from ostraka.cli.tpcc.conditions import CONDITIONS, broken_conditions
 from ostraka.cli.tpcc.loading import load
 from ostraka.cli.tpcc.measurement import COLUMNS, run_clients
@@ -19,22 +19,10 @@ from ostraka.cli.tpcc.tables import PREFIX, Sizes
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, Refused
 
-USAGE = """\
-Usage: ostraka bench <command> [options]
-
-  tpcc       run TPC-C: the transactions of a wholesale supplier, on a sharded keyspace
-
-`ostraka bench <command> --help` shows the options of a command.
-"""
 MAX_SHOWN_ERRORS: Final = 10  # Maximum number of errors of each kind that are printed.
 MIN_TIMEOUT: Final = 30.0
 """Minimum time limit of a request in seconds, since many clients can overload a small cluster."""
 CREATE: Final = "/ostraka.v1.Keyspaces/Create"
-
-
-def bench(arguments: Sequence[str]) -> int:
-    """Run `ostraka bench COMMAND`. Returns the exit code."""
-    return run_subcommand("bench", USAGE, {"tpcc": tpcc}, arguments)
 
 
 def tpcc(arguments: Sequence[str]) -> int:

@@ -7,52 +7,15 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.cli.bucket_backup import LIST, restore, save
-from ostraka.cli.bucket_values import VALUE_COMMANDS, add_quorums
+from ostraka.cli.bucket_backup import LIST
+from ostraka.cli.bucket_values import add_quorums
 from ostraka.cli.request import (
-    Subcommand,
     Table,
     command_parser,
     integer,
-    run_subcommand,
     send_request,
 )
 from ostraka.model.buckets import ValueType
-
-USAGE = """\
-Usage: ostraka bucket <command> [options]
-
-  create     create a bucket
-  list       list the buckets
-  delete     delete a bucket with all its data
-  ring       show or change the members that store the data of buckets
-  save       save all values of a bucket to a file
-  restore    put all values of a saved bucket into an empty one
-
-  get        read a value
-  scan       read all values
-  add        add to a counter, or add elements to a set
-  remove     remove elements from a set
-  assign     replace the value of a register
-  enable     enable a flag
-  disable    disable a flag
-  del        delete a value, or a field of a map
-
-A bucket is a keyspace without a leader: both sides of a network partition can read and write it.
-The option --field reads or changes a field of a map.
-
-Examples:
-  ostraka bucket create cart --type set --replicas 3 --read 2 --write 2
-  ostraka bucket add cart alice apple
-  ostraka bucket add users alice 1 --field visits:counter
-
-`ostraka bucket <command> --help` shows the options of a command.
-"""
-
-
-def bucket(arguments: Sequence[str]) -> int:
-    """Run `ostraka bucket COMMAND`. Returns the exit code."""
-    return run_subcommand("bucket", USAGE, COMMANDS, arguments)
 
 
 def create(arguments: Sequence[str]) -> int:
@@ -128,15 +91,6 @@ def _change_ring(options: argparse.Namespace, request: Any) -> int:
     return send_request(options, "/ostraka.v1.Buckets/ChangeRing", request, lambda reply: lines, _NO_TABLE)
 
 
-COMMANDS: dict[str, Subcommand] = {
-    "save": save,
-    "restore": restore,
-    "create": create,
-    "list": list_buckets,
-    "delete": delete,
-    "ring": ring,
-    **VALUE_COMMANDS,
-}
 _COLUMNS: Final = ("name", "type", "replicas", "read", "write", "durable write")
 _NO_TABLE: Final[Table] = ((), lambda reply: [])
 

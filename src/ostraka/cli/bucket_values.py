@@ -149,20 +149,17 @@ def _delete(value: Any, options: argparse.Namespace) -> None:
     value.delete()
 
 
-VALUE_COMMANDS: Final[dict[str, Subcommand]] = {
-    "scan": scan,
-    "get": _data_command("get", "Read a value. Each element or sibling has its own line.", _get),
-    "add": _data_command(
-        "add", "Add to a counter, or add elements to a set.", _add, ("counter", "set"), "AMOUNT|ELEMENT", many=True
-    ),
-    "remove": _data_command("remove", "Remove elements from a set.", _remove, ("set",), "ELEMENT", many=True),
-    "assign": _data_command(
-        "assign", "Replace the value of a register, and all its siblings.", _assign, ("register",), "VALUE"
-    ),
-    "enable": _data_command("enable", "Enable a flag.", _enable, ("flag",)),
-    "disable": _data_command("disable", "Disable a flag.", _disable, ("flag",)),
-    "del": _data_command("del", "Delete a value, or a field of a map.", _delete),
-}
+get: Final = _data_command("get", "Read a value. Each element or sibling has its own line.", _get)
+add: Final = _data_command(
+    "add", "Add to a counter, or add elements to a set.", _add, ("counter", "set"), "AMOUNT|ELEMENT", many=True
+)
+remove: Final = _data_command("remove", "Remove elements from a set.", _remove, ("set",), "ELEMENT", many=True)
+assign: Final = _data_command(
+    "assign", "Replace the value of a register, and all its siblings.", _assign, ("register",), "VALUE"
+)
+enable: Final = _data_command("enable", "Enable a flag.", _enable, ("flag",))
+disable: Final = _data_command("disable", "Disable a flag.", _disable, ("flag",))
+delete: Final = _data_command("del", "Delete a value, or a field of a map.", _delete)
 
 
 def add_quorums(parser: argparse.ArgumentParser, default: str) -> None:

@@ -6,33 +6,23 @@ import argparse
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
 from ostraka.cli.printing import shell_word
-from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand, run_subcommand
+from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys
 
-USAGE: Final = """\
-Usage: ostraka keys <command>
 
-  init       create a private key for each member, and cluster.pub with all public keys
-  add        create the keys of a new member
-
-`ostraka keys <command> --help` shows the options of a command.
-"""
-
-
-def keys(arguments: Sequence[str]) -> int:
-    """Run `ostraka keys COMMAND`. Returns the exit code."""
+def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
+    """Run the command `path`, and report its errors. Returns the exit code."""
     try:
-        return run_subcommand("keys", USAGE, COMMANDS, arguments)
+        return command(arguments)
     except ConfigurationError as error:
-        print(f"ostraka keys {arguments[0]}: {error}", file=sys.stderr)
+        print(f"{path}: {error}", file=sys.stderr)
         return WRONG_USAGE
     except OSError as error:
         print(
-            f"ostraka keys {arguments[0]}: {error.filename}: {error.strerror}; no usable key was written",
+            f"{path}: {error.filename}: {error.strerror}; no usable key was written",
             file=sys.stderr,
         )
         return NOT_DONE
@@ -74,6 +64,3 @@ def add(arguments: Sequence[str]) -> int:
         "and to all clients."
     )
     return DONE
-
-
-COMMANDS: Final[dict[str, Subcommand]] = {"init": init, "add": add}

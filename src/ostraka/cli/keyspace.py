@@ -13,54 +13,23 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.backup.contents import newest_pairs, open_backup, summary
 from ostraka.backup.revisions import next_revision
+from ostraka.cli.commands import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
     WRONG_USAGE,
-    Subcommand,
     Table,
     command_parser,
     integer,
     print_error,
-    run_subcommand,
     send_request,
 )
 from ostraka.client import Client, Transaction
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 
-KINDS = """\
-There are two kinds of keyspaces:
-- default: Each cluster has it, and commands without --keyspace use it. One consensus group holds all its keys.
-- sharded: Several consensus groups hold its keys, and transactions may use keys of all of them.
-"""
 RESTORED_BYTES_PER_TRANSACTION = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
 PAIR_OVERHEAD_BYTES = 100  # Approximate size of a pair in a request, without its key and value.
-
-USAGE = f"""\
-Usage: ostraka keyspace <command> [options]
-
-  create     create a sharded keyspace
-  delete     delete a sharded keyspace with all its keys
-  list       list the sharded keyspaces
-  status     show the groups of a keyspace with their leaders, and its key ranges
-  split      split a key range in two
-  merge      merge two neighbouring key ranges of a group
-  move       move a key range to another group
-  restore    put all keys of a backup into a keyspace
-
-{KINDS}
-Example:
-  ostraka keyspace create orders --sharded
-  ostraka put --keyspace orders greeting hello
-
-`ostraka keyspace <command> --help` shows the options of a command.
-"""
-
-
-def keyspace(arguments: Sequence[str]) -> int:
-    """Run `ostraka keyspace COMMAND`. Returns the exit code."""
-    return run_subcommand("keyspace", USAGE, COMMANDS, arguments)
 
 
 def create(arguments: Sequence[str]) -> int:
@@ -85,7 +54,9 @@ def create(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     if not options.sharded:
-        print(f"ostraka keyspace create: add --sharded: no other kind can be created\n{KINDS}", file=sys.stderr)
+        print(
+            f"ostraka keyspace create: add --sharded: no other kind can be created\n{KEYSPACE_KINDS}", file=sys.stderr
+        )
         return WRONG_USAGE
     request = etcd.KeyspaceCreateRequest(
         name=options.name, sharded=True, data_groups=options.groups, splits=map(os.fsencode, options.split)
@@ -244,18 +215,6 @@ def _change(options: argparse.Namespace, method: str, text: str, **fields: int) 
     path = f"/ostraka.v1.Keyspaces/{method}"
     request = METHODS[path].request(name=options.name, key=os.fsencode(options.key), **fields)
     return send_request(options, path, request, lambda reply: [text.format(key=options.key)], _REVISION_TABLE)
-
-
-COMMANDS: dict[str, Subcommand] = {
-    "create": create,
-    "delete": delete,
-    "list": list_keyspaces,
-    "status": status,
-    "split": split,
-    "merge": merge,
-    "move": move,
-    "restore": restore,
-}
 
 
 def _status_lines(reply: Any) -> list[object]:

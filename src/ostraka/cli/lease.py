@@ -18,30 +18,13 @@ from ostraka.cli.request import (
     integer,
     lease_id,
     print_error,
-    run_subcommand,
     send_request,
 )
 from ostraka.errors import OstrakaError
 
-USAGE = """\
-Usage: ostraka lease <command> [options]
-
-  grant       create a lease; `ostraka put --lease ID` attaches keys to it
-  revoke      end a lease, and delete its keys
-  timetolive  show the remaining time of a lease, and its keys
-  list        list all leases
-  keep-alive  renew a lease repeatedly, until it has expired or until Ctrl-C
-
-`ostraka lease <command> --help` shows the options of a command.
-"""
 MAX_TTL = 9_000_000_000  # Seconds; the limit of etcd.
 RENEWALS_PER_TTL = 3  # The number of renewals within the time to live of a lease.
 _SERVICE = "/etcdserverpb.Lease/"
-
-
-def lease(arguments: Sequence[str]) -> int:
-    """Run `ostraka lease COMMAND`. Returns the exit code."""
-    return run_subcommand("lease", USAGE, COMMANDS, arguments)
 
 
 def grant(arguments: Sequence[str]) -> int:
@@ -128,8 +111,6 @@ def _parse_id(name: str, text: str, arguments: Sequence[str]) -> Any:
     parser.add_argument("id", type=lease_id, metavar="ID")
     return parser.parse_args(arguments)
 
-
-COMMANDS = {"grant": grant, "revoke": revoke, "timetolive": time_to_live, "list": list_all, "keep-alive": keep_alive}
 
 _GRANT_TABLE: Table = (("lease", "ttl"), lambda reply: [(f"{reply.ID:016x}", reply.TTL)])
 _REVOKE_TABLE: Table = (("revision",), lambda reply: [(reply.header.revision,)])

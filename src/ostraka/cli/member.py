@@ -14,12 +14,10 @@ from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
-    Subcommand,
     Table,
     command_parser,
     print_error,
     print_reply,
-    run_subcommand,
     send_request,
 )
 from ostraka.database import error_messages
@@ -29,19 +27,6 @@ from ostraka.server.services.cluster import KEY
 from ostraka.server.services.member_changes import ASK_ANOTHER_MEMBER
 from ostraka.text import printable
 from ostraka.transport.urls import listen_url
-
-USAGE = """\
-Usage: ostraka member <command> [options]
-
-  add        add a member; then start it with --initial-cluster-state existing
-  remove     remove a member permanently
-  update     change the peer URLs of a member
-  promote    turn a learner that has caught up into a voting member
-  list       list the members
-
-`ostraka member <command> --help` shows the options of a command. For a PBFT cluster, give the endpoints of all members:
-a change is requested from more members than may be faulty.
-"""
 
 MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITSELF.message)
 """Errors of a PBFT member that mean: request the same change from another member, too."""
@@ -53,11 +38,6 @@ def members(arguments: Sequence[str]) -> int:
     options.output = options.output or "table"
     request = etcd.MemberListRequest(linearizable=True)
     return send_request(options, "/etcdserverpb.Cluster/MemberList", request, lambda reply: [], _MEMBERS_TABLE)
-
-
-def member(arguments: Sequence[str]) -> int:
-    """Run `ostraka member COMMAND`. Returns the exit code."""
-    return run_subcommand("member", USAGE, COMMANDS, arguments)
 
 
 def add(arguments: Sequence[str]) -> int:
@@ -125,15 +105,6 @@ def promote(arguments: Sequence[str]) -> int:
         lambda node, options: etcd.MemberPromoteRequest(ID=node),
         "member {:x} is a voting member",
     )
-
-
-COMMANDS: dict[str, Subcommand] = {
-    "add": add,
-    "remove": remove,
-    "update": update,
-    "promote": promote,
-    "list": members,
-}
 
 
 def move_leader(arguments: Sequence[str]) -> int:

@@ -7,7 +7,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from ostraka.cli.connection import (
@@ -42,18 +42,6 @@ Subcommand = Callable[[Sequence[str]], int]
 
 Table = tuple[Sequence[str], Callable[[Any], list[Sequence[object]]]]
 """The column names of a table, and the function that makes its rows from a reply."""
-
-
-def run_subcommand(name: str, usage: str, commands: Mapping[str, Subcommand], arguments: Sequence[str]) -> int:
-    """Run `ostraka NAME COMMAND`, with one of these commands. Returns the exit code."""
-    if not arguments or arguments[0] in ("-h", "--help", "help"):
-        print(usage, end="")
-        return DONE if arguments else WRONG_USAGE
-    command = commands.get(arguments[0])
-    if command is None:
-        print(f"ostraka {name}: there is no command {arguments[0]!r}; see ostraka {name} --help", file=sys.stderr)
-        return WRONG_USAGE
-    return command(arguments[1:])
 
 
 def send_request(

@@ -23,7 +23,6 @@ from ostraka.cli.request import (
     command_parser,
     integer,
     print_error,
-    run_subcommand,
 )
 from ostraka.cli.serve import configure
 from ostraka.consensus.engines import ENGINES
@@ -31,16 +30,6 @@ from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.restore import NOT_FOR_PBFT, restore_backup
 
-USAGE: Final = """\
-Usage: ostraka snapshot <command> FILE [options]
-
-  save       save a backup of one member to a file
-  status     check a backup, and show its revision, keys and size
-  restore    create the data directory of a member of a new cluster from a backup
-
-etcdutl 3.5 and later can restore these backups, and this command can restore backups of etcd.
-`ostraka snapshot <command> --help` shows the options of a command.
-"""
 BOOLEANS: Final = {
     "--mark-compacted=true": "--mark-compacted",
     "--mark-compacted=false": "--no-mark-compacted",
@@ -49,14 +38,14 @@ BOOLEANS: Final = {
 """Flags in the notation of etcdutl, with the equivalent flags for argparse."""
 
 
-def snapshot(arguments: Sequence[str]) -> int:
-    """Run `ostraka snapshot COMMAND FILE`. Returns the exit code."""
+def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
+    """Run the command `path`, and report its errors. Returns the exit code."""
     try:
-        return run_subcommand("snapshot", USAGE, COMMANDS, arguments)
+        return command(arguments)
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
-        print(f"ostraka snapshot {arguments[0]}: {error}; nothing was written", file=sys.stderr)
+        print(f"{path}: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
 
 
@@ -153,6 +142,3 @@ def _add_hash_option(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="accept a file without a hash, such as member/snap/db in the data directory of a stopped etcd",
     )
-
-
-COMMANDS: Final[dict[str, Subcommand]] = {"save": save, "status": status, "restore": restore}

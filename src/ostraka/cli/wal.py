@@ -13,7 +13,7 @@ import msgspec
 
 from ostraka.buckets.records import BUCKET_RECORDS
 from ostraka.cli.printing import readable
-from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand, run_subcommand
+from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import decode_command
 from ostraka.errors import Corruption, StorageError
@@ -29,21 +29,7 @@ from ostraka.storage.segment import Contents
 from ostraka.storage.wal import read_segments, segment_name
 from ostraka.text import printable
 
-USAGE: Final = """\
-Usage: ostraka wal <command> DIRECTORY
-
-  verify     check the whole write-ahead log for damage
-  dump       print the records of the write-ahead log
-
-DIRECTORY is the --data-dir of a member. Nothing in it is changed, and the member may be running.
-`ostraka wal <command> --help` shows the options of a command.
-"""
 MAX_PRINTED_BYTES: Final = 60  # Longer keys and values are shortened to this length.
-
-
-def wal(arguments: Sequence[str]) -> int:
-    """Run `ostraka wal COMMAND DIRECTORY`. Returns the exit code."""
-    return run_subcommand("wal", USAGE, COMMANDS, arguments)
 
 
 def verify(arguments: Sequence[str]) -> int:
@@ -60,9 +46,6 @@ def dump(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     return _read_log(options.directory, lambda files, identity: _dump(files, identity, options.first))
-
-
-COMMANDS: Final[dict[str, Subcommand]] = {"verify": verify, "dump": dump}
 
 
 def _parser(name: str, description: str) -> argparse.ArgumentParser:

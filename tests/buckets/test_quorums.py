@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.buckets import hints, retries
+from ostraka.buckets import hints, retries, writing
 from ostraka.buckets.messages import Forward, Write, Written
 from ostraka.buckets.operations import Add, Assign, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
@@ -449,3 +449,12 @@ def test_an_outdated_row_is_no_reason_to_refuse_a_change(quorum):
     observed = added.seen if quorum == 1 else None
     assert cluster.ask(3, Change(1, b"key", Add(-1), observed=observed)).value == 4
     assert "The counter is 4, so 5 can't be subtracted" in str(cluster.ask(3, Change(1, b"key", Add(-5))))
+
+
+def test_a_retry_succeeds_after_its_key_was_removed_from_all_owners():
+    cluster = ready(3, bucket(SET, 2, 2, 2))
+    deletion = Change(1, b"key", Delete(), cluster.ask(1, add(b"x")).seen, request=b"id")
+    cluster.ask(1, deletion)
+    cluster.run(15)
+    assert cluster.members[2].replica.data.row(1, b"key") is None
+    assert isinstance(cluster.ask(2, writing.repeated(deletion, 15 * SECOND)), Changed)

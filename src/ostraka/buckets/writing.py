@@ -176,6 +176,10 @@ class Writing(Task):
         self._hinted: Final[set[NodeId]] = set()  # Owners for which another member keeps it.
         self._helpers: Final[dict[NodeId, NodeId]] = {}  # For each of these owners, the member that was asked.
         self._sent = 1  # The number of times that the write was sent.
+        known = replica.knowledge(bucket.number, self._partition)
+        if not row.cell.context and known.is_purged((origin.actor, origin.count), {}):
+            reply(self._result)  # All owners have had the write, and have removed its key with a tombstone.
+            return
         replica.tasks.begin(self, replica.now + resend_pause(self._sent))
         for owner in replica.owners(bucket, self._partition).everyone:
             if owner != replica.id and replica.is_reachable(owner):

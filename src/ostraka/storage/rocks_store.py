@@ -177,7 +177,7 @@ class RocksStore(RocksReader):
         except Exception as error:
             raise self._failure(error) from error
         self._write_format(NEWEST_FORMAT)
-        self._flusher.submit(self._flush_db)  # Earlier versions need this row to explain their error.
+        self._flusher.submit(self._flush_db)  # The first release needs this row to explain its error.
 
     def allows_deferral(self) -> bool:
         return self._format == NEWEST_FORMAT

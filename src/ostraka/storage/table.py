@@ -66,7 +66,7 @@ class Store(Protocol):
     def use_newest_format(self) -> None:
         """From now on, use references for large copies, separate column families, deferred copies and indexes.
 
-        Afterwards, earlier versions of Ostraka can't open the store. A call during a flush changes nothing, so repeat
+        Afterwards, the first release of Ostraka can't open the store. A call during a flush changes nothing, so repeat
         it later. Raises StorageError if disk space or file descriptors are missing. RocksDB may then have done half of
         the change. A later call or the next start completes it.
         """

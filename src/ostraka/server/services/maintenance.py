@@ -177,7 +177,7 @@ class Maintenance:
         """Check if the members can be downgraded to the previous version. ENABLE has no further effect.
 
         A downgrade is possible until all members have the new version, and needs no preparation: see
-        docs/decisions/0012-versions-side-by-side.md.
+        docs/upgrades.md.
         """
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         if overview is None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import codecs
+import contextlib
 import logging
+import socket
 import ssl
 from pathlib import Path
 
@@ -162,3 +165,29 @@ async def test_the_number_of_connections_with_tls_is_limited(authority, caplog):
             await third.answered(third.send(STATUS, etcd.StatusRequest()))
         for client in clients:
             await client.answered(client.send(STATUS, etcd.StatusRequest()))
+
+
+@pytest.mark.parametrize("is_early", [False, True], ids=["after the first", "beside the first"])
+@in_loop
+async def test_a_revoked_client_gains_nothing_by_resuming_its_session(authority, is_early):
+    """A resumed handshake has no chain of certificates to check."""
+    credentials = Credentials(config(authority, crl_file=authority.revoke(authority.directory / "alice.crt")))
+    context = alice(authority)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+
+    def ask(address, session=None):
+        plain = socket.create_connection(address)
+        with context.wrap_socket(plain, server_hostname=address[0], session=session) as secured:
+            secured.sendall(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n")
+            reply, session = secured.recv(1000), secured.session
+            with contextlib.suppress(OSError):
+                secured.unwrap()  # The server forgets the session of a connection that breaks.
+            return reply, session
+
+    if is_early:  # Both handshakes have begun before the first one ends.
+        same = credentials.server_context()
+        credentials.server_context = lambda: same
+    async with a_port(credentials=credentials) as port:
+        _, session = await asyncio.to_thread(ask, port.address)
+        reply, _ = await asyncio.to_thread(ask, port.address, session)
+    assert reply.startswith(b"HTTP/1.1 400") and (b"was resumed" if is_early else b"was revoked") in reply

@@ -367,3 +367,31 @@ def test_a_port_that_closes_also_closes_new_connections(run: Callable[[Scene], N
 
     run(scene)
     gc.collect()  # An open socket would now cause a warning.
+
+
+@pytest.mark.parametrize("renewed", [(), (1,), (2,)], ids=["none", "the caller", "the other"])
+def test_members_whose_certificates_have_only_a_common_name_stay_connected(
+    run: Callable[[Scene], None], authority: Authority, renewed: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Earlier releases accepted such certificates. They can be replaced one after the other."""
+    monkeypatch.setattr("ostraka.transport.tcp.CONNECT_BACK_DELAY", 0.05)
+
+    async def scene() -> None:
+        old = config(authority, authority.issue("localhost"))
+        new = config(authority, authority.issue("member", ["localhost"]))
+        async with members({member: new if member in renewed else old for member in (1, 2)}) as (_, first, _, _):
+            await first.until(lambda: first.up == {2})
+
+    run(scene)
+
+
+@pytest.mark.parametrize(("allowed", "is_warned"), [(("peer",), True), (("peer", "own"), False), (("other",), False)])
+@pytest.mark.parametrize("rule", ["allowed_cns", "allowed_hostnames"])
+def test_a_member_warns_if_only_its_certificate_for_calls_is_allowed(
+    authority: Authority, rule: str, allowed: tuple[str, ...], is_warned: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Otherwise an upgrade from a release that checked only callers would seem to work, until its last member."""
+    cert, key = authority.issue("peer", ["peer"])
+    own = authority.issue("own", ["own"])
+    Credentials(config(authority, own, client_cert_file=cert, client_key_file=key, **{rule: allowed}))
+    assert ("allow the names of both its certificates" in caplog.text) == is_warned

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.x509.oid import ExtendedKeyUsageOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ostraka.transport.pem import Certificate
 
@@ -27,7 +27,7 @@ def find_flaws(chain: Sequence[Certificate], as_server: bool) -> Iterator[str]:
     if own.not_valid_after_utc < datetime.now(UTC):
         yield f"expired on {own.not_valid_after_utc}, so others refuse it: renew it"
     if as_server and _extension(own, x509.SubjectAlternativeName) is None:
-        yield "has no subject alternative name, so callers refuse it: issue one with the hosts of this server"
+        yield "has no subject alternative name, so clients refuse it: issue one with the hosts of this server"
     if _seems_self_signed(chain[0]):
         yield f"has the same subject as its CA and no key identifiers, {_REFUSED}: issue one with another subject"
     usage = _extension(own, x509.KeyUsage)
@@ -46,6 +46,16 @@ def find_usage_flaws(certificates: Sequence[Certificate], as_server: bool) -> It
                 f'has the extended key usage "any" for {each.fields.subject.rfc4514_string()}, {_REFUSED}: issue one '
                 f"with {'serverAuth' if as_server else 'clientAuth'}"
             )
+
+
+def names_of(certificate: Certificate) -> dict[str, Any]:
+    """The CommonName and the hosts of a certificate, in the form of `SSLObject.getpeercert`."""
+    fields = certificate.fields
+    names = _extension(fields, x509.SubjectAlternativeName)
+    kinds: dict[type, str] = {x509.DNSName: "DNS", x509.IPAddress: "IP Address"}
+    hosts = [(kinds[type(each)], str(each.value)) for each in names or () if type(each) in kinds]
+    subject = [[("commonName", each.value)] for each in fields.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    return {"subject": subject, "subjectAltName": hosts}
 
 
 def _seems_self_signed(certificate: Certificate) -> bool:

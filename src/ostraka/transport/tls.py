@@ -174,14 +174,21 @@ class _ServerConnection(ssl.SSLObject):
 
 
 class _ServerContext(ssl.SSLContext):
-    """A context that makes a `_ServerConnection` for each connection."""
+    """A context that makes a `_ServerConnection` for each connection.
+
+    A resumed session has no chain of certificates, so it would not show that one has expired or was revoked. In TLS
+    1.2, OpenSSL keeps the sessions in the context, and Python can't turn that off. So a context is replaced once it has
+    a session. That is quick, because it takes the certificates from another context.
+    """
 
     sslobject_class = _ServerConnection
+    certificates: ssl.SSLContext
 
     def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *rest: Any, **options: Any) -> ssl.SSLObject:
         connection = super().wrap_bio(incoming, outgoing, *rest, **options)
         assert isinstance(connection, _ServerConnection), "see `sslobject_class`"
         connection.outgoing, connection.send = outgoing, send_alert.get()
+        connection.context = self.certificates
         return connection
 
 
@@ -196,12 +203,17 @@ class Credentials:
         lists = [config.crl_file] if config.crl_file else []
         self._revoked: Final = Reloading("revocation lists", lists, self._read_revoked)
         self._default_client: ssl.SSLContext | None = None  # Made only on demand, since the system's CAs load slowly.
+        self._server: _ServerContext | None = None
 
     def server_context(self) -> ssl.SSLContext:
         """The context for the next connection to this port."""
-        server, _ = self._contexts.current()
-        assert server is not None, "a port with TLS has a certificate"
-        return server
+        certificates, _ = self._contexts.current()
+        assert certificates is not None, "a port with TLS has a certificate"
+        if self._server is None or self._server.session_stats()["number"]:
+            self._server = _ServerContext(ssl.PROTOCOL_TLS_SERVER)
+            self._configure_server(self._server)
+        self._server.certificates = certificates
+        return self._server
 
     def client_context(self) -> ssl.SSLContext:
         """The context for the next connection to another member."""
@@ -218,11 +230,16 @@ class Credentials:
         config, connection = self.config, transport.get_extra_info("ssl_object")
         if connection is None:
             return ""
+        if connection.session_reused and config.requires_client_certs:  # Rare: see `_ServerContext`.
+            return "the TLS session was resumed, so its certificates can't be checked: connect again"
         if revoked := self._revoked.current():
             for issuer, serial in _verified_chain(connection):
                 if (issuer, serial) in revoked:
                     return f"the certificate with the serial number {serial:x} was revoked ({config.flag('crl-file')})"
-        certificate = transport.get_extra_info("peercert")
+        return self._find_wrong_name(transport.get_extra_info("peercert"))
+
+    def _find_wrong_name(self, certificate: Certificate | None) -> str:
+        config = self.config
         if config.allowed_cns and common_name(certificate) not in config.allowed_cns:
             return (
                 f'the CommonName "{common_name(certificate)}" of the certificate is not one of '
@@ -252,9 +269,9 @@ class Credentials:
     def _make_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """The contexts for incoming and outgoing connections. None: there are no files for it."""
         config = self.config
-        server = None if config.cert_file is None else self._make_server_context()
+        server, own = (None, None) if config.cert_file is None else self._make_server_context()
         is_client = (config.is_peer and config.files) or config.client_cert_file
-        return server, self._make_client_context() if is_client else None
+        return server, self._make_client_context(own if config.is_peer else None) if is_client else None
 
     def _read_revoked(self) -> frozenset[tuple[str, int]]:
         if self.config.crl_file is None:
@@ -263,25 +280,38 @@ class Credentials:
 
         return pem.read_revoked(self.config.flag("crl-file"), self.config.crl_file)
 
-    def _make_server_context(self) -> ssl.SSLContext:
-        context = _ServerContext(ssl.PROTOCOL_TLS_SERVER)
+    def _make_server_context(self) -> tuple[ssl.SSLContext, Certificate]:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        own = self._load_key_pair(context, "", self.config.cert_file, self.config.key_file)
+        if self.config.requires_client_certs:
+            self._trust_cas(context, ssl.Purpose.CLIENT_AUTH)
+        self._configure_server(context)
+        return context, own
+
+    def _configure_server(self, context: ssl.SSLContext) -> None:
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
-        context.num_tickets = 0  # A resumed session would not detect that a certificate has expired.
-        self._load_key_pair(context, "", self.config.cert_file, self.config.key_file)
+        context.num_tickets = 0
         if self.config.requires_client_certs:
             context.verify_mode = ssl.CERT_REQUIRED
-            self._trust_cas(context, ssl.Purpose.CLIENT_AUTH)
         if not self.config.is_peer:
             context.set_alpn_protocols(ALPN)
         self._restrict(context)
-        return context
 
-    def _make_client_context(self) -> ssl.SSLContext:
+    def _make_client_context(self, own: Certificate | None = None) -> ssl.SSLContext:
+        """`own`: the certificate of this member's port for other members."""
         config = self.config
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.hostname_checks_common_name = False  # As in Go, only alternative names count. (RFC 9525 §2)
+        # As in Go, only alternative names count (RFC 9525 §2). But earlier releases accepted the CommonName, and their
+        # clusters must survive an upgrade. So a member accepts from others what it asks them to accept.
+        context.hostname_checks_common_name = own is not None and not own["subjectAltName"]
         if config.client_cert_file is not None:
-            self._load_key_pair(context, "client-", config.client_cert_file, config.client_key_file)
+            calling = self._load_key_pair(context, "client-", config.client_cert_file, config.client_key_file)
+            if own and (reason := self._find_wrong_name(own)) and not self._find_wrong_name(calling):
+                log.warning(
+                    "--peer-cert-file: members with these flags can't call this one, because %s: allow the names of "
+                    "both its certificates",
+                    reason,
+                )
         elif config.cert_file is not None:
             self._load_key_pair(context, "", config.cert_file, config.key_file)
         if config.auto:
@@ -293,8 +323,7 @@ class Credentials:
         return context
 
     def _trust_cas(self, context: ssl.SSLContext, purpose: ssl.Purpose) -> None:
-        """Trust the given CAs, or else those of the system. Like Go, also accept an intermediate CA as a root."""
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        """Trust the given CAs, or else those of the system."""
         path = self.config.trusted_ca_file
         if path is None:
             context.load_default_certs(purpose)
@@ -308,15 +337,19 @@ class Credentials:
 
     def _load_key_pair(
         self, context: ssl.SSLContext, prefix: str, cert_file: Path | None, key_file: Path | None
-    ) -> None:
+    ) -> Certificate:
+        """Load a certificate with its key, and return its names."""
         from ostraka.transport import certificate_flaws, pem
 
         assert cert_file is not None and key_file is not None, "`check` requires both"
         cert_flag, key_flag = self.config.flag(f"{prefix}cert-file"), self.config.flag(f"{prefix}key-file")
         chain = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file)
-        _log_flaws(cert_flag, cert_file, certificate_flaws.find_flaws(chain, isinstance(context, _ServerContext)))
+        as_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
+        _log_flaws(cert_flag, cert_file, certificate_flaws.find_flaws(chain, as_server))
+        return certificate_flaws.names_of(chain[0])
 
     def _restrict(self, context: ssl.SSLContext) -> None:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # Like Go, also accept an intermediate CA as a root.
         context.minimum_version = VERSIONS[self.config.min_version]
         context.maximum_version = VERSIONS[self.config.max_version]
         _set_cipher_suites(context, self.config.cipher_suites)

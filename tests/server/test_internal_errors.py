@@ -84,11 +84,12 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
             before = member.internal_errors
             with monkeypatch.context() as patch:
                 if calls is UNARY_CALLS:
-                    member.tallies[path].clock = None  # Also in the compiled build, where `patch` would skip the test.
+                    # Also in the compiled build, where `patch` would skip the test.
+                    member.tallies[path].now = Mock(side_effect=AttributeError)
                 else:
                     patch.setattr(member, "_packer", None)
                 assert await status_of(path, fields, metadata) == Status.INTERNAL, path
-            member.tallies[path].clock = member.host.clock
+            member.tallies[path].now = member.host.clock.now
             assert member.internal_errors > before, path
             assert f"internal error in {path}: AttributeError" in caplog.text
         assert not await status_of(PUT, KEY, {})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -26,22 +25,43 @@ BUCKET_BOUNDS: Final = tuple(
 
 
 class Histogram:
-    """A histogram of durations."""
+    """A histogram of durations.
+
+    Consecutive durations are mostly in the same bucket. They are counted in an attribute, which in compiled code needs
+    neither a search nor a new object.
+    """
 
     def __init__(self) -> None:
-        self.counts = [0] * len(BUCKET_BOUNDS)
         self.total = 0.0
-        # The last bucket with its bounds. Calls that end together have similar durations, and need no search.
-        self._bucket = 0
-        self._lower = self._upper = 0.0
+        self._earlier_counts: Final = [0] * len(BUCKET_BOUNDS)
+        self._bucket = 0  # The bucket of the last duration.
+        self._lower = self._upper = 0.0  # Its bounds.
+        self._recent = 0  # Its durations that `_earlier_counts` lacks.
 
     def observe(self, seconds: float, times: int = 1) -> None:
         """Count this duration, once or several times."""
         if seconds <= self._lower or seconds > self._upper:
-            self._bucket = bucket = bisect_left(BUCKET_BOUNDS, seconds)
-            self._lower, self._upper = BUCKET_BOUNDS[bucket - 1] if bucket else -inf, BUCKET_BOUNDS[bucket]
-        self.counts[self._bucket] += times
+            self._move_to(seconds)
+        self._recent += times
         self.total += seconds * times
+
+    def _move_to(self, seconds: float) -> None:
+        """Go to the bucket of this duration. It is mostly near, so steps are quicker than a binary search."""
+        bucket = self._bucket
+        self._earlier_counts[bucket] += self._recent
+        while seconds > BUCKET_BOUNDS[bucket]:
+            bucket += 1
+        while bucket and seconds <= BUCKET_BOUNDS[bucket - 1]:
+            bucket -= 1
+        self._bucket, self._recent = bucket, 0
+        self._lower, self._upper = BUCKET_BOUNDS[bucket - 1] if bucket else -inf, BUCKET_BOUNDS[bucket]
+
+    @property
+    def counts(self) -> list[int]:
+        """The number of durations in each bucket."""
+        counts = self._earlier_counts.copy()
+        counts[self._bucket] += self._recent
+        return counts
 
     def count_upto(self, bound: float) -> int:
         """The number of durations up to one of `BUCKET_BOUNDS`."""

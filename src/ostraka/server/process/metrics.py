@@ -264,7 +264,7 @@ class NodeCollector(Collector):
         yield from (started, handled, requests)
 
     def _durations(self) -> Iterator[Metric]:
-        ranges = list(zip((["false"], ["true"]), ([each] for each in self.member.range_durations), strict=True))
+        ranges = [(["false"], [self.member.range_failures]), (["true"], [self.member.range_successes])]
         yield _histograms("etcd_server_range_duration_seconds", "Local reads.", ["success"], ranges, RANGE_BOUNDS)
         unary = {path: tally for path, tally in self.member.tallies.items() if grpc_type(path) == "unary"}
         requests = [

@@ -107,12 +107,12 @@ def propose(member: Member, call: ServerCall, request: Request, answer: Answer) 
 class Tally:
     """Counts of one method: its calls begun, its calls ended by gRPC status, and the durations of its unary calls."""
 
-    __slots__ = ("clock", "failures", "handled", "path", "started", "successes", "unread")
+    __slots__ = ("failures", "handled", "now", "path", "started", "successes", "unread")
 
     def __init__(self, path: str, unread: UnreadReplies[Any], clock: Clock) -> None:
         self.path = path
         self.unread = unread
-        self.clock = clock
+        self.now: Callable[[], Instant] = clock.now
         self.started = 0
         self.handled = [0] * (max(Status) + 1)
         self.successes = Histogram()
@@ -134,7 +134,7 @@ def finish(call: ServerCall, tally: Tally, message: bytes, executed: bool = Fals
             refuse(call, tally, TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
             return
     tally.handled[0] += 1
-    tally.successes.observe(((now or tally.clock.now()) - call.started) * 1e-9)
+    tally.successes.observe(((now or tally.now()) - call.started) * 1e-9)
     call.reply(message)
     if size > SMALL_REPLY_BYTES or call.outbox is not None:
         unread.total += size
@@ -157,7 +157,7 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
     detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
     tally.handled[refusal[0]] += 1
     if isinstance(call, ServerCall):
-        tally.failures.observe((tally.clock.now() - call.started) * 1e-9)
+        tally.failures.observe((tally.now() - call.started) * 1e-9)
     trailers = [(name, text) for name, text in (("ostraka-detail", detail), ("ostraka-error", error)) if text]
     call.fail(*refusal, trailers)
 

@@ -75,7 +75,8 @@ class Member:
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.watch: Watch | None = None  # Set by the Watch service, for the metrics.
         self.tallies: Final[dict[str, Tally]] = {}
-        self.range_durations: Final = (Histogram(), Histogram())  # Of the local reads that failed, and that succeeded.
+        self.range_successes: Final = Histogram()  # Durations of local reads.
+        self.range_failures: Final = Histogram()
         # Runs a callback at the end of this turn, before its sync: see `LoopClock`.
         self.call_last: Callable[[Callable[[], None]], object] = host.clock.call_soon
         # The pause that must follow a long range read: see `FairScheduler`.
@@ -208,7 +209,8 @@ class Member:
     def count_ranges(self, duration: Duration, succeeded: bool, ranges: int = 1) -> None:
         """Count the time in which this number of ranges was read from the applied state."""
         if ranges:
-            self.range_durations[succeeded].observe(duration * 1e-9 / ranges, ranges)
+            durations = self.range_successes if succeeded else self.range_failures
+            durations.observe(duration * 1e-9 / ranges, ranges)
 
     def refusal(self, error: OstrakaError) -> Refusal:
         """The refusal that etcd gives for this error."""

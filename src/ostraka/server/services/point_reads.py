@@ -105,9 +105,9 @@ class PointReads:
         member, tally = self.member, self.tally
         if member.access.enabled:
             reads = self._permitted(reads)
-        began = tally.clock.now()
+        began = tally.now()
         found = member.query(ReadCurrent([key for _, key in reads]))
-        now = tally.clock.now()
+        now = tally.now()
         member.count_ranges(now - began, found is not None, len(reads))
         if found is None:
             for call, _ in reads:
@@ -141,7 +141,7 @@ class PointReads:
         member, tally = self.member, self.tally
         if member.access.enabled or tally.unread.total:
             return None
-        began, keys = tally.clock.now(), []
+        began, keys = tally.now(), []
         for message in messages:
             found = point_read_key(message)
             if found is None or not (found[1] or any_level):
@@ -158,7 +158,7 @@ class PointReads:
             return None
         tally.started += len(replies)
         tally.handled[0] += len(replies)
-        took = tally.clock.now() - began
+        took = tally.now() - began
         tally.successes.observe(took * 1e-9, len(replies))
         member.count_ranges(took, True, len(replies))
         return revision, replies

@@ -370,4 +370,9 @@ def test_unix_sockets_are_allowed_in_all_urls():
     urls = ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
     config, _ = configure([*urls, "--listen-metrics-urls=unix://m", "--listen-client-http-urls=unix://h"], {})
     assert list(config.peer_addresses().values()) == [peer]
-    assert config.listen_client_urls == ("http://localhost:2379", "unix://h")
+    assert config.listen_client_http_urls == ("unix://h",)
+
+
+def test_a_url_is_for_grpc_or_for_http():
+    with pytest.raises(ConfigurationError, match="leave out the second flag"):
+        configure(["--listen-client-http-urls=http://localhost:2379"], {})

@@ -139,21 +139,19 @@ def test_the_example_in_the_documentation_works(tmp_path: Path) -> None:
 
 
 def test_one_port_serves_clients_with_and_without_tls(authority: Authority, tmp_path: Path) -> None:
-    """The member also has a port for HTTP, and a Unix socket for other members."""
+    """The member also has a Unix socket for other members."""
     with Cluster(tmp_path, size(1), command=COMMAND, flags=flags(authority), tls=context(authority)) as cluster:
-        [port] = free_ports(1)
         for node in cluster.nodes[1:]:
             cluster.launch(node)
         node = cluster.nodes[0]
         urls = ("--listen-client-urls", f"http://{node.endpoint},{node.client_url}")
         peers = ("--listen-peer-urls", f"{node.peer_url},unix://{tmp_path}/s")
-        cluster.launch(node, (*urls, *peers, "--listen-client-http-urls", f"http://127.0.0.1:{port}"))
+        cluster.launch(node, (*urls, *peers))
         cluster.await_ready()
         assert etcdctl(authority, node.client_url, "put", "k", "v") == "OK\n"
         with Client([f"http://{node.endpoint}"]) as client:
             assert client.get("k").value == b"v"
-        for endpoint in (node.endpoint, f"127.0.0.1:{port}"):
-            assert "etcdserver" in fetch(endpoint, "/version", 30)
+        assert "etcdserver" in fetch(node.endpoint, "/version", 30)
         assert (tmp_path / "s").is_socket()
 
 

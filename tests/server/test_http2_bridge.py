@@ -12,6 +12,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.server.connections.sockets import bind
+from ostraka.server.connections.wrong_scheme import Only
 from ostraka.transport.http2 import PREFACE, ErrorCode
 from ostraka.transport.http2 import frames as f
 from ostraka.transport.tls import Credentials
@@ -201,3 +202,18 @@ async def test_an_early_error_does_not_reset_the_stream():
         connection = protocol.connection
         assert client.responses[1].reset is None and not connection.streams
         assert (connection.consumed, connection.incomplete_bytes) == (20 * 16_000, 0)
+
+
+@pytest.mark.parametrize(("only", "http", "grpc"), [(Only.GRPC, 404, "0"), (Only.HTTP, 200, "14")])
+@in_loop
+async def test_a_port_may_serve_only_grpc_or_only_http(only, http, grpc):
+    async with a_port() as port:
+        port.listener._ticker.cancel()
+        await port.listener.start([sock := bind("127.0.0.1", 0)], only={sock: only})
+        port.address = sock.getsockname()
+        client = await connect(port)
+        client.send(1, "GET", "/version")
+        client.writer.write(call(3, b"", request(STATUS)))
+        assert (await client.response(1)).fields[":status"] == str(http)
+        assert (await client.response(3)).fields["grpc-status"] == grpc
+        assert (await port.http("GET /health?serializable=true"))[0] == http

@@ -47,7 +47,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "URLs to listen on for clients, comma-separated: http://address:port or unix://path, with TLS\n"
         "      https://address:port or unixs://path. 0.0.0.0 and [::] are all IPv4 and IPv6 addresses.",
     ),
-    Flag("listen-client-http-urls", T, "", "Additional URLs for clients. All URLs for clients serve gRPC and HTTP."),
+    Flag("listen-client-http-urls", T, "", "URLs for HTTP clients. Then --listen-client-urls serve only gRPC."),
     Flag("advertise-client-urls", T, "http://localhost:2379", "URLs by which clients reach this member."),
     Flag("listen-metrics-urls", T, "", "Additional URLs for /metrics, /health, /livez and /readyz only."),
     Flag(

@@ -99,9 +99,10 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         name=name,
         data_dir=Path(text.get("data-dir") or f"{name}.ostraka"),
         wal_dir=_path(settings, "wal-dir"),
-        listen_client_urls=_client_urls(settings, default.listen_client_urls),
+        listen_client_urls=_urls(settings, "listen-client-urls", default.listen_client_urls),
+        listen_client_http_urls=_optional_urls(settings, "listen-client-http-urls"),
         advertise_client_urls=_urls(settings, "advertise-client-urls", default.advertise_client_urls),
-        listen_metrics_urls=_urls(settings, "listen-metrics-urls", ()) if text.get("listen-metrics-urls") else (),
+        listen_metrics_urls=_optional_urls(settings, "listen-metrics-urls"),
         listen_keyspace_urls=_keyspace_urls(settings),
         listen_peer_urls=_urls(settings, "listen-peer-urls", default.listen_peer_urls),
         initial_advertise_peer_urls=peers,
@@ -157,7 +158,7 @@ def _require_advertised_urls(text: Mapping[str, str]) -> None:
 
 def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[str]) -> None:
     """Add a warning for each setting that is allowed, but probably a mistake."""
-    for prefix, urls in (("", config.listen_client_urls), ("peer-", config.listen_peer_urls)):
+    for prefix, urls in (("", config.grpc_and_http_urls), ("peer-", config.listen_peer_urls)):
         if text.get(f"{prefix}auto-tls") in TRUE and text.get(f"{prefix}cert-file"):
             warnings.append(f"--{prefix}auto-tls has no effect, because --{prefix}cert-file is given")
         if prefix and not any(map(uses_tls, urls)) and (config.peer_tls.files or config.peer_tls.auto):
@@ -234,12 +235,6 @@ def _initial_cluster(
     return default if setting is None else parse_cluster(setting.source, setting.text)
 
 
-def _client_urls(settings: Mapping[str, Setting], default: tuple[str, ...]) -> tuple[str, ...]:
-    """The URLs for clients. etcd needs separate ones for HTTP to serve gRPC well; here, each URL serves both."""
-    for_http = _urls(settings, "listen-client-http-urls", ()) if _list(settings, "listen-client-http-urls") else ()
-    return tuple(dict.fromkeys((*_urls(settings, "listen-client-urls", default), *for_http)))
-
-
 def _keyspace_urls(settings: Mapping[str, Setting]) -> Mapping[str, tuple[str, ...]]:
     """The URLs of the keyspaces that have a port of their own, by the keyspace's name."""
     setting = settings.get("listen-keyspace-urls")
@@ -307,6 +302,10 @@ def _tls(settings: Mapping[str, Setting], prefix: str) -> TlsConfig:
 def _urls(settings: Mapping[str, Setting], name: str, default: tuple[str, ...]) -> tuple[str, ...]:
     setting = settings.get(name)
     return default if setting is None else parse_urls(setting.source, setting.text)
+
+
+def _optional_urls(settings: Mapping[str, Setting], name: str) -> tuple[str, ...]:
+    return _urls(settings, name, ()) if _list(settings, name) else ()
 
 
 def _list(settings: Mapping[str, Setting], name: str) -> tuple[str, ...]:

@@ -39,7 +39,7 @@ from ostraka.server.connections.first_request import FirstRequest
 from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import BACKLOG
-from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, RefusingRouter
+from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, Only, RefusingRouter
 from ostraka.server.process.counters import Traffic
 from ostraka.server.process.loop_clock import LoopClock, now
 from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES
@@ -125,17 +125,20 @@ class Listener:
         credentials: Credentials | None = None,
         keyspaces: Mapping[socket.socket, str] = MappingProxyType({}),
         also_plain: Collection[socket.socket] = (),
+        only: Mapping[socket.socket, Only] = MappingProxyType({}),
     ) -> None:
         """Accept connections on sockets that are bound. `monitoring`: sockets for metrics and health checks only.
 
         `with_tls`: those of these sockets that use TLS with `credentials`. `keyspaces`: sockets for one keyspace only,
-        with its name. `also_plain`: sockets with TLS that also serve clients without it.
+        with its name. `also_plain`: sockets with TLS that also serve clients without it. `only`: sockets for one
+        protocol.
         """
         self._credentials = credentials
         self.keyspace_routers = {name: port_router(self.member, self.router, name) for name in keyspaces.values()}
         for sock in (*sockets, *keyspaces, *monitoring):
             create = self.loop.create_unix_server if sock.family == socket.AF_UNIX else self.loop.create_server
-            detector = partial(ProtocolDetector, self, sock in monitoring, keyspace=keyspaces.get(sock, ""))
+            keyspace = keyspaces.get(sock, "")
+            detector = partial(ProtocolDetector, self, sock in monitoring, keyspace=keyspace, only=only.get(sock))
             if sock in with_tls:
                 assert credentials is not None, "a server with TLS has certificates"
                 secured = partial(detector, has_tls=True)
@@ -369,7 +372,13 @@ class ProtocolDetector(asyncio.Protocol):
     """A new connection: its first bytes decide between gRPC and HTTP/1.1."""
 
     def __init__(
-        self, listener: Listener, monitoring: bool, has_tls: bool = False, refusal: str = "", keyspace: str = ""
+        self,
+        listener: Listener,
+        monitoring: bool,
+        has_tls: bool = False,
+        refusal: str = "",
+        keyspace: str = "",
+        only: Only | None = None,
     ) -> None:
         """`monitoring`: the connection gets only metrics and health checks.
 
@@ -381,6 +390,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._has_tls: Final = has_tls
         self._refusal = refusal
         self._keyspace: Final = keyspace
+        self._only: Final = only
         self._transport: asyncio.Transport
         self.is_early = False  # True for a gRPC connection while this member isn't ready.
         self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
@@ -425,6 +435,9 @@ class ProtocolDetector(asyncio.Protocol):
             self._transport.pause_reading()
             self._listener.undecided[self] = FIRST_BYTES_TICKS - PENALTY_TICKS
         elif not HTTP2_START.startswith(self._data):
+            if self._only is Only.GRPC:
+                self._answer(404, f"{Only.GRPC.value}\n")
+                return
             self.is_http1 = True
             self._transport.pause_reading()
             self._listener.scheduler.enqueue(self)
@@ -432,6 +445,9 @@ class ProtocolDetector(asyncio.Protocol):
     def _begin_http2(self) -> None:
         """Serve this connection, unless it is one for gRPC, and this member is not ready."""
         member = self._listener.member
+        if self._only is Only.HTTP:
+            self._switch_to(self._grpc(RefusingRouter(Only.HTTP.value, NotExecuted)))
+            return
         if self._monitoring or member.ready:
             self._switch_to(self._grpc())
             return
@@ -469,7 +485,9 @@ class ProtocolDetector(asyncio.Protocol):
     def _grpc(self, refusing: Router | None = None) -> GrpcProtocol:
         listener = self._listener
         router = refusing or (Router() if self._monitoring else listener.keyspace_routers.get(self._keyspace))
-        make_plain = partial(ProtocolDetector, listener, self._monitoring, False, self._refusal, self._keyspace)
+        make_plain = partial(
+            ProtocolDetector, listener, self._monitoring, False, self._refusal, self._keyspace, self._only
+        )
         return GrpcProtocol(listener, router, make_plain)
 
     def start_grpc(self) -> None:

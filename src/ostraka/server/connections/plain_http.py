@@ -12,7 +12,7 @@ responses to them need more headers.
 The quantifier `*+` never tries shorter matches. With `*`, a path of 16 kB would block the event loop for a second.
 """
 
-_STATUS_LINES: Final = {200: "200 OK", 400: "400 Bad Request", 503: "503 Service Unavailable"}
+_STATUS_LINES: Final = {200: "200 OK", 400: "400 Bad Request", 404: "404 Not Found", 503: "503 Service Unavailable"}
 
 
 def read_get(request: bytes) -> tuple[str, str]:

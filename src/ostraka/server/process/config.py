@@ -73,6 +73,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: Path = Path("default.ostraka")
     wal_dir: Path | None = None  # The directory of the write-ahead log. None: `data_dir`.
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)
+    listen_client_http_urls: tuple[str, ...] = ()  # URLs for HTTP. With them, `listen_client_urls` serve only gRPC.
     advertise_client_urls: tuple[str, ...] = ("http://localhost:2379",)
     listen_metrics_urls: tuple[str, ...] = ()  # Additional URLs for metrics and health checks.
     listen_keyspace_urls: Mapping[str, tuple[str, ...]] = msgspec.field(default_factory=dict)  # By keyspace.
@@ -150,6 +151,11 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         tail = int(self.settings.tail_bytes * scale)
         return msgspec.structs.replace(self.settings, max_uncommitted=room, tail_bytes=tail)
 
+    @property
+    def grpc_and_http_urls(self) -> tuple[str, ...]:
+        """The URLs on which this member listens for all clients."""
+        return (*self.listen_client_urls, *self.listen_client_http_urls)
+
     def request_timeout(self) -> Duration:
         """The timeout of a request inside the server: 5 s and two election timeouts, as in etcd."""
         return 5_000 * MILLISECOND + 2 * self.settings.election_timeout
@@ -163,13 +169,20 @@ def check(config: ServerConfig) -> None:
     keyspace_urls = tuple([url for urls in config.listen_keyspace_urls.values() for url in urls])
     for flag, urls in (
         ("--listen-client-urls", config.listen_client_urls),
+        ("--listen-client-http-urls", config.listen_client_http_urls),
         ("--listen-keyspace-urls", keyspace_urls),
         ("--listen-peer-urls", config.listen_peer_urls),
         ("--listen-metrics-urls", config.listen_metrics_urls),
     ):
         for url in urls:
             _check_bindable(flag, url)
-    tls.check(config.client_tls, (*config.listen_client_urls, *keyspace_urls, *config.listen_metrics_urls))
+    for url in config.listen_client_http_urls:
+        if url in config.listen_client_urls:
+            raise ConfigurationError(
+                f"{url} is in --listen-client-urls and in --listen-client-http-urls: leave out the second flag to "
+                "serve gRPC and HTTP on one port"
+            )
+    tls.check(config.client_tls, (*config.grpc_and_http_urls, *keyspace_urls, *config.listen_metrics_urls))
     tls.check(config.peer_tls, config.listen_peer_urls)
     _check_cluster(config)
     for flag, number in (("max-request-bytes", config.max_request_bytes), ("max-txn-ops", config.max_txn_ops)):

@@ -55,6 +55,7 @@ from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
+from ostraka.server.connections.wrong_scheme import Only
 from ostraka.server.process import bootstrap, disk_space
 from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.allocator import release_unused_memory, reuse_large_blocks
@@ -154,6 +155,7 @@ class Server:
         self._metrics: Final = NodeMetrics()
         self._dice: Final = random.SystemRandom()
         self._client_sockets: list[socket.socket] = []
+        self._only: dict[socket.socket, Only] = {}  # Those of them that serve only gRPC, or only HTTP.
         self._keyspace_sockets: dict[socket.socket, str] = {}  # The sockets for one keyspace, with its name.
         self._metrics_sockets: list[socket.socket] = []
         self._tls_sockets: set[socket.socket] = set()
@@ -184,6 +186,9 @@ class Server:
         key, keys = bootstrap.read_keys(config)
         disk = self._open_disks()  # First, because an embedded member has a socket in this directory.
         self._client_sockets = self._listen("--listen-client-urls", config.listen_client_urls)
+        if for_http := self._listen("--listen-client-http-urls", config.listen_client_http_urls):
+            self._only = dict.fromkeys(self._client_sockets, Only.GRPC) | dict.fromkeys(for_http, Only.HTTP)
+            self._client_sockets += for_http
         self._metrics_sockets = self._listen("--listen-metrics-urls", config.listen_metrics_urls)
         for keyspace, urls in config.listen_keyspace_urls.items():
             self._keyspace_sockets |= dict.fromkeys(self._listen("--listen-keyspace-urls", urls), keyspace)
@@ -194,7 +199,7 @@ class Server:
         if not self._tls_sockets.isdisjoint([*self._client_sockets, *self._keyspace_sockets, *self._metrics_sockets]):
             keyspace_urls = [url for urls in config.listen_keyspace_urls.values() for url in urls]
             self._client_credentials = bootstrap.load_credentials(
-                config, config.client_tls, (*config.listen_client_urls, *config.advertise_client_urls, *keyspace_urls)
+                config, config.client_tls, (*config.grpc_and_http_urls, *config.advertise_client_urls, *keyspace_urls)
             )
         credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
         identity, birth = bootstrap.load_or_create_identity(config, disk, self._dice, self._joined, keys)
@@ -351,7 +356,7 @@ class Server:
         config, member = self.config, self.member
         dashboard = self._make_dashboard(member, config, router) if self._make_dashboard is not None else None
         registry = metrics_registry(member, traffic, activity)
-        own_urls = (*config.advertise_client_urls, *config.listen_client_urls)
+        own_urls = (*config.advertise_client_urls, *config.grpc_and_http_urls)
         browsers = BrowserRules(config.cors, config.host_whitelist, own_urls)
         return Http1Server(
             HttpPages(member, self.listener.probes, registry, router, config.has_gateway, browsers, dashboard),
@@ -461,6 +466,7 @@ class Server:
             self._client_credentials,
             self._keyspace_sockets,
             self._plain_sockets,
+            self._only,
         )
         self.lifecycle.start()
         self.systemd.start_watchdog()

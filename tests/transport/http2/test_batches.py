@@ -30,7 +30,7 @@ class Batches:
         call.reply(content)
         call.allow_batches(self.answer)
 
-    def answer(self, head: RequestHead, messages: Sequence[bytes], room: int) -> BatchReply | None:
+    def answer(self, head: RequestHead, messages: Sequence[bytes], room: int, arrived: int) -> BatchReply | None:
         if b"alone" in messages or sum(map(len, messages)) > room:
             return None
         self.sizes.append(len(messages))

@@ -90,7 +90,9 @@ class LeveledKV:
         else:
             self._kv.range(call, message, partial(self._wait, call, level))
 
-    def _answer_batch(self, head: RequestHead, messages: Sequence[bytes], room: int) -> BatchReply | None:
+    def _answer_batch(
+        self, head: RequestHead, messages: Sequence[bytes], room: int, arrived: Instant
+    ) -> BatchReply | None:
         """Answer point reads that arrived together, if this member's present state is recent enough for them."""
         level = self._level(head)
         if (
@@ -99,7 +101,7 @@ class LeveledKV:
             or not self._reads.is_served(level)
         ):
             return None
-        found = self._kv.point_reads.replies(messages, room, any_level=True)
+        found = self._kv.point_reads.replies(messages, room, arrived, any_level=True)
         return None if found is None else BatchReply(found[1], self._trailers_at(found[0]))
 
     def _answer_point_reads(self) -> None:

@@ -15,6 +15,7 @@ from typing import Final
 from ostraka.api.packing import pack_found_key
 from ostraka.database.commands import Range, ReadCurrent
 from ostraka.database.mvcc import decode_pair
+from ostraka.model.ids import Instant
 from ostraka.server.connections.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
 from ostraka.server.services.calls import PendingCall, Tally, finish, refuse
 from ostraka.server.services.member import Member
@@ -126,14 +127,18 @@ class PointReads:
                 finish(call, tally, pack_found_key(decode_pair(row), header))
                 note_long_reply(call)
 
-    def _answer_batch(self, head: RequestHead, messages: Sequence[bytes], room: int) -> BatchReply | None:
+    def _answer_batch(
+        self, head: RequestHead, messages: Sequence[bytes], room: int, arrived: Instant
+    ) -> BatchReply | None:
         """Answer serializable reads that arrived together."""
         if self._group.log_damage or (not self._group.leader and "hasleader" in head.metadata):
             return None
-        found = self.replies(messages, room, any_level=False)
+        found = self.replies(messages, room, arrived, any_level=False)
         return None if found is None else BatchReply(found[1], b"")
 
-    def replies(self, messages: Sequence[bytes], room: int, any_level: bool) -> tuple[int, list[bytes]] | None:
+    def replies(
+        self, messages: Sequence[bytes], room: int, arrived: Instant, any_level: bool
+    ) -> tuple[int, list[bytes]] | None:
         """The applied state's revision, and the replies to these requests, with at most `room` bytes in all.
 
         None: they can't be answered together, or not at once. `any_level`: answer reads that are not serializable, too.
@@ -141,7 +146,7 @@ class PointReads:
         member, tally = self.member, self.tally
         if member.access.enabled or tally.unread.total:
             return None
-        began, keys = tally.now(), []
+        keys = []
         for message in messages:
             found = point_read_key(message)
             if found is None or not (found[1] or any_level):
@@ -158,7 +163,7 @@ class PointReads:
             return None
         tally.started += len(replies)
         tally.handled[0] += len(replies)
-        took = tally.now() - began
+        took = tally.now() - arrived  # Also for the reads themselves: the clock costs 1 % of a small batch.
         tally.successes.observe(took * 1e-9, len(replies))
         member.count_ranges(took, True, len(replies))
         return revision, replies

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final, NamedTuple
 
+from ostraka.model.ids import Instant
 from ostraka.transport.http2.frames import (
     DATA,
     DEFAULT_FRAME_SIZE,
@@ -32,8 +33,8 @@ class BatchReply(NamedTuple):
     trailers: bytes  # Additional encoded fields for the trailers of each reply.
 
 
-BatchHandler = Callable[[RequestHead, Sequence[bytes], int], BatchReply | None]
-"""Answers a batch: `handler(head, messages, room)`. The replies may have at most `room` bytes in all.
+BatchHandler = Callable[[RequestHead, Sequence[bytes], int, Instant], BatchReply | None]
+"""Answers a batch: `handler(head, messages, room, arrived)`. The replies may have at most `room` bytes in all.
 
 It returns None if the requests can't be answered together now. Then each of them becomes a `ServerCall`.
 """

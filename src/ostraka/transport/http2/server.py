@@ -596,7 +596,7 @@ class ServerConnection(Connection[ServerCall]):
         streams, messages, after = batch
         prefixes = PREFIX.size * len(streams)
         try:
-            reply = handler(head, messages, min(self.send_window, self.peer_stream_window) - prefixes)
+            reply = handler(head, messages, min(self.send_window, self.peer_stream_window) - prefixes, self.now)
         except Exception as error:  # noqa: BLE001
             self.router.on_error(head.path, error)
             reply = None  # The requests are handled one by one, so that only the faulty one fails.

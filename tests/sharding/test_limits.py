@@ -168,7 +168,27 @@ def test_the_deletions_of_one_entry_are_limited_together(monkeypatch):
     group = group_with([(name + LARGE, b"") for name in (b"a", b"b", b"c")])
     commands = [ExecuteWithinLimits(txn(2, name), 2, DeleteRange(bytes([name]), bytes([name + 1]))) for name in b"abc"]
     assert [reply == TOO_MANY_REQUESTS for reply in group.submit(*commands)] == [False, False, True]
+    group.do(Resolve(tuple((command.txn, 3) for command in commands[:2])))
     assert group.do(commands[2]).response.deleted == 1
+
+
+def test_large_deletions_wait_for_the_end_of_earlier_ones(monkeypatch):
+    monkeypatch.setattr(shard, "MAX_ENTRY_DELETED_BYTES", 150_000)
+    group = group_with([(b"a" + LARGE, b""), (b"b" + LARGE, b""), (b"c" + LARGE, b""), (b"d", b"")])
+    commands = [ExecuteWithinLimits(txn(2, name), 2, DeleteRange(bytes([name]), bytes([name + 1]))) for name in b"abcd"]
+    assert [group.do(command) == TOO_MANY_REQUESTS for command in commands] == [False, False, True, False]
+    group.do(Resolve(((commands[0].txn, 3),)))
+    assert group.do(commands[2]).response.deleted == 1
+
+
+@pytest.mark.parametrize("last", [b"d", b"z"], ids=["one group", "two groups"])
+def test_the_values_that_puts_keep_are_limited_like_deleted_keys(keyspace, last, monkeypatch):
+    monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 50_000)
+    puts = [Put(key, ignore_value=True) for key in (b"a", last)]
+    for put in puts:
+        do(keyspace, Put(put.key, LARGE))
+    assert "ignore_value" in do(keyspace, Txn((), tuple(puts))).message
+    assert do(keyspace, Txn((), (puts[0], Put(last, LARGE)))).succeeded
 
 
 def test_a_deletion_does_not_hold_all_deleted_values(monkeypatch):
@@ -263,6 +283,15 @@ def test_the_work_for_a_request_grows_like_its_size(request_of):
         return calls_of(lambda: keyspace.run(request_of(keyspace.gateway, size)))
 
     assert work(800) < 6 * work(200)
+
+
+def test_a_large_later_change_is_not_read_again_for_each_range(monkeypatch):
+    group = group_with([(keys.start, b"") for keys in spans(100)])
+    group.submit(Execute(txn(2), 2, Put(b"b", LARGE)), Resolve(((txn(2), 3),)))
+    decode, sizes = mvcc.decode_pair, []
+    monkeypatch.setattr(mvcc, "decode_pair", lambda row: sizes.append(len(row)) or decode(row))
+    assert isinstance(group.do(Prepare(txn(2, 2), 2, spans(100), ())), Prepared)
+    assert sum(sizes) < 2 * len(LARGE)
 
 
 def test_puts_of_an_etcd_transaction_read_nothing_and_cost_about_as_much_as_a_commit():

@@ -26,13 +26,18 @@ from ostraka.database.commands import (
 )
 from ostraka.database.results import ResultBudget
 from ostraka.sharding.commands import UNDECIDED_REVISION, Timestamp, Write
-from ostraka.sharding.overlay import DELETION_TOO_LARGE, Overlay, TooManyDeletions
+from ostraka.sharding.overlay import DELETION_TOO_LARGE, KEPT_VALUES_TOO_LARGE, Overlay, TooManyDeletions
 
 NO_LEASES: Final = Failure(
     Code.UNIMPLEMENTED,
     "ostraka: a sharded keyspace has no leases; put the key without one, or use the default keyspace; nothing was done",
 )
-LIMIT_ERRORS: Final = (error_messages.RESULTS_TOO_LARGE, error_messages.READS_TOO_MANY, DELETION_TOO_LARGE)
+LIMIT_ERRORS: Final = (
+    error_messages.RESULTS_TOO_LARGE,
+    error_messages.READS_TOO_MANY,
+    DELETION_TOO_LARGE,
+    KEPT_VALUES_TOO_LARGE,
+)
 """The errors of commands that are too large."""
 
 
@@ -72,8 +77,12 @@ def execute(
         return DELETION_TOO_LARGE, ()
     if isinstance(done, Failure):
         return _without_leases(done), ()
-    if any(revision > start for revision in _requested_revisions(command, done)):
+    executed = list(_executed_operations(command, done))
+    if any(isinstance(each, Range) and each.revision > start for each in executed):
         return error_messages.FUTURE_REVISION, ()
+    kept = {each.key for each in executed if isinstance(each, Put) and each.ignore_value}
+    if kept and not table.keep([len(each.new.value) for each in changes if each.new and each.key in kept]):
+        return KEPT_VALUES_TOO_LARGE, ()
     return done, tuple([Write(each.key, each.new.value if each.new else None, sub) for sub, each in enumerate(changes)])
 
 
@@ -94,13 +103,13 @@ def _without_leases(failure: Failure) -> Failure:
     return NO_LEASES if failure == error_messages.LEASE_NOT_FOUND else failure
 
 
-def _requested_revisions(command: Txn, done: TxnDone) -> Iterator[int]:
-    """The revisions at which the executed branches have read."""
+def _executed_operations(command: Txn, done: TxnDone) -> Iterator[Operation | None]:
+    """The operations of the executed branches, with those of nested transactions."""
     for operation, response in zip(command.success if done.succeeded else command.failure, done.responses, strict=True):
-        if isinstance(operation, Range):
-            yield operation.revision
-        elif isinstance(operation, Txn) and isinstance(response, TxnDone):
-            yield from _requested_revisions(operation, response)
+        if isinstance(operation, Txn) and isinstance(response, TxnDone):
+            yield from _executed_operations(operation, response)
+        else:
+            yield operation
 
 
 def with_revision(response: Response, revision: int) -> Response:

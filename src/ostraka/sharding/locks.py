@@ -82,6 +82,11 @@ class Locks:
         """All transactions with locks, the oldest first."""
         return tuple(sorted(self._prepared))
 
+    def intent_bytes(self, key_bytes: int) -> int:
+        """The size of all prepared writes. `key_bytes`: the size that each counts besides its key and value."""
+        writes = (write for prepared in self._prepared.values() for write in prepared.writes)
+        return sum(key_bytes + len(write.key) + len(write.value or b"") for write in writes)
+
     def holders_in(self, keys: KeyRange) -> tuple[TxnId, ...]:
         """The transactions with locks on keys of this range, the oldest first."""
         found = {

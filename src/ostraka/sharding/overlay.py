@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from typing import Final
 
@@ -12,13 +12,21 @@ from ostraka.sharding.commands import KeyRange
 from ostraka.sharding.sorted_keys import SortedKeys
 
 MAX_DELETED_BYTES = 16 << 20
-"""Maximum size of the keys that one request deletes. Each member needs about 15 times as much memory to store this."""
+"""Maximum size of the keys that one request deletes, and of the values that its puts with `ignore_value` write again.
+
+Each member needs about 15 times as much memory to store this.
+"""
 DELETED_KEY_BYTES: Final = 50
 """The size that each deleted key counts in addition to its length."""
 DELETION_TOO_LARGE: Final = Failure(
     Code.RESOURCE_EXHAUSTED,
     f"ostraka: this request would delete more than {MAX_DELETED_BYTES >> 20} MiB of keys, with "
     f"{DELETED_KEY_BYTES} bytes more for each key: delete smaller ranges; nothing was done",
+)
+KEPT_VALUES_TOO_LARGE: Final = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    f"ostraka: the puts with ignore_value would write more than {MAX_DELETED_BYTES >> 20} MiB again: divide the "
+    "transaction; nothing was done",
 )
 
 
@@ -32,6 +40,7 @@ class Overlay:
     def __init__(self, table: TableView, is_limited: bool = True) -> None:
         """`is_limited`: `delete` may raise TooManyDeletions."""
         self.deleted_bytes = 0
+        self.kept_bytes = 0
         self._is_limited: Final = is_limited
         self.reads: dict[KeyRange, None] = {}  # The keys and ranges that were read, in this order.
         self._table = table
@@ -67,6 +76,11 @@ class Overlay:
             self.deleted_bytes += DELETED_KEY_BYTES + len(key) - 1
             if self._is_limited and self.deleted_bytes > MAX_DELETED_BYTES:
                 raise TooManyDeletions
+
+    def keep(self, sizes: Sequence[int]) -> bool:
+        """Count the values of puts with `ignore_value`. False if they are too large. A single value never is."""
+        self.kept_bytes = sum(sizes)
+        return not self._is_limited or len(sizes) < 2 or self.kept_bytes <= MAX_DELETED_BYTES
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if start[:1] == b"c":

@@ -84,7 +84,7 @@ from ostraka.sharding.execution import as_txn, execute, is_plain, response_to, w
 from ostraka.sharding.holdings import LOCKABLE, READABLE, Holdings
 from ostraka.sharding.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.machine import AgingRows, GroupMachine, encode_txn
-from ostraka.sharding.overlay import Overlay
+from ostraka.sharding.overlay import DELETED_KEY_BYTES, Overlay
 from ostraka.sharding.range_copy import is_valid, load_versions, newest_rows, read_versions
 from ostraka.sharding.rows import PreparedTxn, ShardState
 
@@ -93,6 +93,8 @@ MAX_ROWS_TO_READ = 2_000
 
 MAX_CHANGES_TO_SCAN = 10_000
 """Maximum number of rows that are read to find out if a range has changed. Above it, the range counts as changed."""
+SHORT_RANGE_ROWS: Final = 32
+"""Ranges with fewer rows are checked without the history, whose rows may be large."""
 
 SWEEP_CHANGES_PER_ENTRY: Final = 40
 """Maximum number of changes that each log entry reads, to remove compacted versions."""
@@ -100,7 +102,12 @@ SWEEP_CHANGES_PER_COMMAND: Final = 200
 """Maximum number of changes that each `CompactHistory` reads, to remove compacted versions."""
 
 MAX_ENTRY_DELETED_BYTES = 16 << 20
-"""Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail."""
+"""Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail.
+
+It also limits the prepared writes of a group, since one `Resolve` may turn all of them into versions.
+"""
+SMALL_DELETION_BYTES: Final = 64 << 10
+"""Commands that delete or keep fewer bytes never fail because of the prepared writes of other transactions."""
 MAX_ENTRY_PREVIOUS_BYTES = 8 << 20
 """Maximum size of the previous values in the changes of one entry. Watches read further ones from the history."""
 
@@ -307,7 +314,11 @@ class Shard(GroupMachine):
         if is_omitted:
             overlay = Overlay(self._table, strict)
             done, writes = execute(overlay, without_results(txn), start, compacted, None)
-        self._deleted_bytes += overlay.deleted_bytes
+        size = overlay.deleted_bytes + overlay.kept_bytes
+        self._deleted_bytes += size
+        is_large = strict and size > SMALL_DELETION_BYTES and not isinstance(done, Failure)
+        if is_large and self._locks.intent_bytes(DELETED_KEY_BYTES) > MAX_ENTRY_DELETED_BYTES:
+            return error_messages.TOO_MANY_REQUESTS, (), ()
         written = {write.key for write in writes}
         reads = tuple([keys for keys in overlay.reads if not (is_one_key(keys) and keys.start in written)])
         if isinstance(done, Failure):
@@ -491,11 +502,15 @@ def changed_since(table: TableView, keys: KeyRange, timestamp: Timestamp) -> boo
 
     It reads the range's newest versions and all changes since then at the same time, until one of them ends.
     """
+    later = mvcc.encode_change_id(timestamp + 1, 0)
     if is_one_key(keys):
         row = table.get(b"c" + keys.start) or table.get(b"d" + keys.start)
-        return row is not None and mvcc.change_id_of(row) >= mvcc.encode_change_id(timestamp + 1, 0)
+        return row is not None and mvcc.change_id_of(row) >= later
+    is_new = [mvcc.change_id_of(row) >= later for _, row in islice(newest_rows(table, keys), SHORT_RANGE_ROWS)]
+    if len(is_new) < min(SHORT_RANGE_ROWS, MAX_CHANGES_TO_SCAN):
+        return any(is_new)
     newest = newest_rows(table, keys)
-    changes = table.scan(b"h" + mvcc.encode_change_id(timestamp + 1, 0), b"i")
+    changes = table.scan(b"h" + later, b"i")
     read = 0
     for (_, row), (_, change) in islice(zip(newest, changes, strict=False), MAX_CHANGES_TO_SCAN):
         if mvcc.decode_pair(row).mod_revision > timestamp or contains(keys, mvcc.decode_pair(change).key):

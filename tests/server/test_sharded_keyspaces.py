@@ -718,3 +718,12 @@ def test_the_port_of_a_keyspace_names_it_in_each_call(world):
     assert status == Status.UNIMPLEMENTED and "default port" in text
     stream = world.stream("/v3electionpb.Election/Observe")
     assert stream.outcome.status == Status.UNIMPLEMENTED
+
+
+def test_a_raised_revision_stays_far_below_that_of_undecided_writes():
+    world, path = ShardedWorld(), "/ostraka.v1.Keyspaces/Raise"
+    refused = world.end(path, etcd.KeyspaceRaiseRequest(name="orders", revision=(1 << 62) - 3))
+    assert "nothing was done" in refused[1]
+    assert world.end(path, etcd.KeyspaceRaiseRequest(name="orders", revision=1 << 61)).HasField("header")
+    first, second = [world.sharded(PUT, etcd.PutRequest(key=b"k", prev_kv=True)) for _ in range(2)]
+    assert second.prev_kv.mod_revision == first.header.revision > 1 << 61

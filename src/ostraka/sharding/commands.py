@@ -41,6 +41,9 @@ Sub = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 ABORTED: Final[Timestamp] = 0
 """The commit timestamp of an aborted transaction."""
 
+MAX_RAISED_CLOCK: Final = 1 << 61
+"""The highest revision to which a keyspace can be raised. From there, its clock never reaches `UNDECIDED_REVISION`."""
+
 UNDECIDED_REVISION: Final = (1 << 62) - 1
 """The revision in replies to an `Execute`, until the ledger has assigned the true one. See `with_revision`."""
 

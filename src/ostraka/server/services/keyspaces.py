@@ -10,7 +10,6 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import (
-    MAX_RAISED_REVISION,
     VERSION_11,
     VERSION_12,
     CreateKeyspace,
@@ -40,6 +39,7 @@ from ostraka.server.services.calls import (
 from ostraka.server.services.keyspace_calls import OPENING, OPENING_CHECK_INTERVAL, ShardedCall, find_keyspace
 from ostraka.server.services.member import Member
 from ostraka.sharding.commands import (
+    MAX_RAISED_CLOCK,
     BeginMove,
     ListPrepared,
     Merge,
@@ -148,8 +148,8 @@ class Keyspaces:
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         if overview is None or overview.cluster_version < VERSION_12:
             raise Refused("a revision can be raised only when all members are upgraded; nothing was done")
-        if not 0 <= ask.revision <= MAX_RAISED_REVISION:
-            raise Refused(f"the revision must be between 0 and {MAX_RAISED_REVISION}; nothing was done")
+        if not 0 <= ask.revision <= MAX_RAISED_CLOCK:
+            raise Refused(f"the revision must be between 0 and {MAX_RAISED_CLOCK}; nothing was done")
         raised = yield from propose(gateway.ledger, RaiseClock(ask.revision))
         assert isinstance(raised, Outcome), "the ledger never refuses this command"
         yield from gateway.compact(raised.timestamp)  # It fails only if this revision is compacted already.

@@ -92,6 +92,9 @@ class ScriptedHost:
     def flush(self, done: Callable[[], None]) -> None:
         self.call_soon(done)
 
+    def flush_soon(self) -> None:
+        """Do nothing: the scripted group commits each entry."""
+
     def compact(self, done: Callable[[OstrakaError | None], None]) -> None:
         self.store.compact(done)
 

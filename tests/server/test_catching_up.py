@@ -6,13 +6,16 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.database import commands as c
 from ostraka.model.consistency import CONSISTENCY
 from ostraka.model.ids import SECOND
 from ostraka.server.services.catching_up import LOCAL_READS
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
+from tests.node.small_cluster import Cluster
 
 from .scripted import REQUEST_TIMEOUT, World
 from .sharded import ORDERS, ShardedWorld
+from .test_deleted_keyspaces import Served
 
 RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 GET = etcd.RangeRequest(key=b"k", serializable=True)
@@ -110,3 +113,26 @@ def test_a_stream_can_wait_for_the_default_group_and_then_for_its_keyspace():
         group.read_waiters.is_behind = False
         wait(world)
     assert watch.heard[0].created
+
+
+def test_a_serializable_read_on_the_stream_of_transactions_waits():
+    world = ShardedWorld()
+    world.sharded(PUT, etcd.PutRequest(key=b"k", value=b"v"))
+    group = next(iter(world.local.groups.values()))
+    group.read_waiters.is_behind = True
+    stream = world.stream("/ostraka.v1.Transactions/Run", etcd.RunRequest(range=GET), **ORDERS)
+    wait(world)
+    assert not stream.heard
+    group.read_waiters.is_behind = False
+    wait(world)
+    assert stream.heard[0].range.kvs[0].value == b"v"
+
+
+def test_a_member_still_requires_a_login_after_a_crash():
+    cluster = Cluster()
+    Served(cluster, 1)
+    for command in (c.UserAdd("root", b""), c.RoleAdd("root"), c.UserGrantRole("root", "root"), c.AuthEnable()):
+        cluster.do(command)
+    cluster.wait(2)
+    cluster.kill(2), cluster.kill(3), cluster.restart(1)
+    assert Served(cluster, 1).member.access.enabled

@@ -560,6 +560,10 @@ class Host:
 
         self.store.flush(flushed)
 
+    def flush_soon(self) -> None:
+        """Let the next round of maintenance flush the tables."""
+        self._flushed_at = self.clock.now() - self.upkeep.flush_interval
+
     def compact(self, done: Compacted) -> None:
         """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""
         for driver in self._drivers.values():

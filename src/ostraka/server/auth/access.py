@@ -209,6 +209,7 @@ class AccessControl:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if self._present_version() != self._version:
+            self._host.flush_soon()  # After a crash, buckets and eventual reads use the permissions of the last flush.
             self._changed()
 
     def _installed(self) -> None:

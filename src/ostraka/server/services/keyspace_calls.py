@@ -75,8 +75,9 @@ METHODS_FOR_USERS: Final = frozenset(
 )
 """Methods of sharded keyspaces that need permissions for keys, which the services check. Others need the role root."""
 
-_RANGE: Final = "/etcdserverpb.KV/Range"
-_LOCAL_READS: Final = (_RANGE, "/etcdserverpb.Watch/Watch")  # The other methods never answer from the local state.
+_WATCH: Final = "/etcdserverpb.Watch/Watch"
+_LOCAL_READS: Final = ("/etcdserverpb.KV/Range", "/ostraka.v1.Transactions/Run", _WATCH)
+"""The methods that can answer from the local state."""
 _MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
 _MEMBERS_ARE_ELSEWHERE: Final = (
     "ostraka: the port of a keyspace does not list members, since their client URLs lead to the default keyspace: use "
@@ -170,7 +171,7 @@ def _must_catch_up(keyspace: OpenKeyspace, call: ServerCall) -> bool:
     return (
         head.path in _LOCAL_READS
         and any_behind(keyspace.groups.values())
-        and (head.path != _RANGE or head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL)
+        and (head.path == _WATCH or head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL)
     )
 
 

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from asyncio import Future, new_event_loop
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from ostraka.database.commands import SessionBegun, encode
 from ostraka.database.error_messages import EMPTY_KEY, SESSION_UNKNOWN
+from ostraka.database.machine import Database
 from ostraka.embed import calls
 from ostraka.embed.definition import Definition
+from ostraka.embed.objects import ReplicatedObjects
 from ostraka.errors import OutcomeUnknown, Refused
 from tests.embed.machines import Counter
 from tests.server.scripted import ScriptedGroup, ScriptedHost
@@ -21,6 +24,7 @@ class Program:
 
     def __init__(self, loop):
         self.loop, self.host, self.group = loop, ScriptedHost(), ScriptedGroup()
+        self.group.machine = Database(self.group.table, make_application=partial(ReplicatedObjects, []))
         self.queue, self.definition = calls.CallQueue(self.host, self.group), Definition(Counter, "Counter")
 
     def call(self):

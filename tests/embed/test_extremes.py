@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 
 from ostraka.database.commands import ReadApplication
-from ostraka.embed import Node, read, replicate
+from ostraka.embed import Node, blocking, read, replicate
 from ostraka.embed.objects import ReplicatedObjects
-from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
+from ostraka.errors import ConfigurationError, NotExecuted, OutcomeUnknown, Refused
 from tests.embed.addresses import free_addresses
-from tests.embed.test_node import QUICK
+from tests.embed.test_node import CLUSTER_KEYS_FILE, QUICK, make_keys
 
 
 @dataclass(frozen=True)
@@ -175,3 +175,57 @@ def test_a_deep_argument_is_refused_before_it_enters_the_log(depth):
     assert keep.encode_call((0, nested(99)), {})
     with pytest.raises(TypeError, match="more than 100 levels"):
         keep.encode_call((0, nested(depth)), {})
+
+
+class Careless:
+    def __init__(self):
+        self.things = {}
+
+    def keep(self, is_data: bool, padding: str = "") -> None:
+        self.things["it"] = {1} if is_data else print
+
+    @read
+    def leave(self, kind: int):
+        raise (SystemExit, asyncio.CancelledError)[kind]
+
+
+@pytest.mark.parametrize("kind", range(2))
+def test_a_read_that_ends_the_program_fails_only_itself(tmp_path, kind):
+    async def run():
+        careless = replicate(Careless)
+        async with Node(careless, data_dir=tmp_path):
+            with pytest.raises(Refused, match="leave has raised"):
+                await careless.leave(kind)
+            await careless.keep(True)
+
+    asyncio.run(run())
+
+
+def test_calls_are_refused_when_the_journal_is_full_until_the_class_is_mended(tmp_path, monkeypatch):
+    class Mended(Careless):
+        def __getstate__(self):
+            return {"things": {}}
+
+    async def run(cls):
+        careless = replicate(cls, name="it")
+        async with Node(careless, data_dir=tmp_path):
+            for _ in range(12):
+                await careless.keep(False, "x" * 100_000)
+
+    monkeypatch.setattr("ostraka.embed.objects.MAX_UNSTORED_BYTES", 500_000, raising=False)
+    for _ in range(2):
+        with pytest.raises(Refused, match=r"Careless.things can't be stored.*nothing was done"):
+            asyncio.run(run(Careless))
+    asyncio.run(run(Mended))
+
+
+@pytest.mark.parametrize("padding", [0, 300_000])
+def test_with_pbft_a_program_fails_at_its_end_if_storing_changes_its_object(tmp_path, padding):
+    make_keys(tmp_path, "a")
+    keys = {"node_key": tmp_path / "a.key", "cluster_keys": tmp_path / CLUSTER_KEYS_FILE}
+    careless = blocking.replicate(Careless)
+    with (
+        pytest.raises(ConfigurationError, match=r"Careless.things changes when it is stored"),
+        blocking.Node(careless, name="a", data_dir=tmp_path / "data", consensus="pbft", **keys),
+    ):
+        careless.keep(True, "x" * padding)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import os
 import pickle
+import signal
 import subprocess
 import sys
 import threading
@@ -21,6 +22,7 @@ import pytest
 
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
+from ostraka.embed import objects
 from ostraka.embed.definition import Definition, encode
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError
@@ -276,3 +278,122 @@ def test_beside_the_last_release_replies_and_rows_are_the_same(tmp_path):
         return pickle.loads(subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, cwd=tmp_path))
 
     assert run(check_out("76601742", tmp_path, "src") / "src") == run(ROOT / "src")
+
+
+class Exits(Box):
+    def leave(self, kind):
+        self.anything["left"] = True
+        if kind == "SystemExit":
+            sys.exit(3)
+        raise KeyboardInterrupt
+
+    def blame(self):
+        def check():
+            caller = sys._getframe(1)
+            raise ValueError(caller.f_code.co_name)
+
+        check()
+
+    def signalled(self):
+        self.anything["signalled"] = True
+        signal.raise_signal(signal.SIGUSR1)
+
+
+@pytest.mark.parametrize("kind", ["SystemExit", "KeyboardInterrupt"])
+def test_a_method_that_ends_the_program_fails_as_any_other(kind):
+    replica = Replica(Exits, 1000)
+    try:
+        assert replica.call("leave", kind).type == kind
+    except (SystemExit, KeyboardInterrupt):
+        pytest.fail("the member has ended")
+    assert replica.value.anything == replica.restart(Exits).anything == {}
+
+
+def test_a_function_that_looks_at_its_caller_is_no_signal_handler():
+    assert Replica(Exits).call("blame").message == "blame"
+
+
+def exit_without_arguments(number, frame):
+    del number, frame
+    sys.exit()
+
+
+def time_out(number, frame):
+    signal.signal(number, signal.SIG_IGN)
+    raise TimeoutError
+
+
+@pytest.mark.parametrize(
+    ("handler", "kind"),
+    [
+        (lambda *_: sys.exit(), SystemExit),
+        (exit_without_arguments, SystemExit),
+        (signal.default_int_handler, KeyboardInterrupt),
+        (time_out, TimeoutError),
+    ],
+)
+def test_an_exception_of_a_signal_is_no_result_of_the_call(handler, kind):
+    """The other members have no signal, and execute the call."""
+    previous = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with pytest.raises(kind):
+            Replica(Exits).call("signalled")
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+
+
+def test_a_change_is_also_reported_after_the_trials(caplog, monkeypatch):
+    monkeypatch.setattr(objects, "TRIAL_BYTES", 0)
+    replica = Replica(Box, 100, 1)
+    replica.call("keep", "set")
+    assert replica.checkpoint() and "Box.anything changes when it is stored" in caplog.text
+
+
+@dataclass(eq=False)
+class Unequal:
+    number: float
+
+
+def test_a_value_that_equals_nothing_is_no_change(caplog):
+    class Keeper:
+        value: Unequal | None
+
+        def __init__(self):
+            self.value = None
+
+        def keep(self):
+            self.value = Unequal(float("nan"))
+
+    Replica(Keeper, 1000, 1).call("keep")
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("hint", [Any, list[Any], list[float], list[int | float], list[int], set[int], list[Color]])
+@pytest.mark.parametrize("value", [[1], [True], [1.0, 2], {"a": None}])
+def test_plain_data_keeps_its_types_under_any_annotation(hint, value):
+    class Keeper(Box):
+        __annotations__ = {"captain": hint}
+
+    definition, keeper = Definition(Keeper), Keeper()
+    keeper.captain = value
+    assert repr(definition.restore(definition.snapshot(keeper)).captain) == repr(value)
+
+
+def test_frequent_failures_neither_store_the_object_each_time_nor_repeat_ever_more_calls():
+    counts = Counter()
+
+    class Counting(Box):
+        def __getstate__(self):
+            counts["stored"] += 1
+            return vars(self)
+
+        def add(self, items):
+            counts["executed"] += 1
+            self.append(items)
+
+    replica = Replica(Counting)
+    counts.clear()
+    for _ in range(100):
+        replica.objects.execute(EXACT + encode([("it.add", ([7],)), ("it.fail", ())]))
+    assert replica.value.anything["items"] == [7] + [0] * 100
+    assert counts["stored"] <= 50 and counts["executed"] <= 500

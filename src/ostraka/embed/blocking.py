@@ -65,7 +65,11 @@ class Node:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.close()
+        try:
+            if self._thread is not None and not self._wrapped.is_forked and (not exception or exception[0] is None):
+                self._thread.wait(self._wrapped._require_unchanged())
+        finally:
+            self.close()
 
     def start(self) -> None:
         """See `ostraka.Node.start`."""

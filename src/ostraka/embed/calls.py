@@ -33,6 +33,7 @@ from ostraka.database.commands import (
 )
 from ostraka.embed.definition import Definition, Method, encode, error_of, failure_of, fits_future
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.signals import is_from_signal
 from ostraka.errors import (
     NotExecuted,
     OstrakaError,
@@ -157,6 +158,12 @@ class CallQueue:
         status: DatabaseStatus = self._group.query(ReadStatus())
         return self._group.certified or status.cluster_version >= VERSION_11
 
+    @property
+    def application(self) -> ReplicatedObjects:
+        """This member's replicas. A snapshot replaces them."""
+        application: ReplicatedObjects = self._group.query(ReadApplication())
+        return application
+
     def token(self) -> SessionToken:
         """The position of this replica in the log: all that this program has called or read is before it."""
         if self.refusal is not None:
@@ -165,8 +172,7 @@ class CallQueue:
 
     def _read_now(self, definition: Definition, method: Method, encoded: bytes) -> Any:
         """Execute a method on this member's replica."""
-        application: ReplicatedObjects = self._group.query(ReadApplication())
-        result = method.call_on(application.objects[definition.name].value, encoded)
+        result = method.call_on(self.application.objects[definition.name].value, encoded)
         return method.decode_result(encode(result))  # The caller must not change the state through the result.
 
     def close(self, refusal: OstrakaError) -> None:
@@ -199,6 +205,9 @@ class CallQueue:
             reads, self._new_reads = _Request(self._new_reads, deadline), []
             self._reads[reads] = None
             self._ask_read_index(reads)
+        if self._new_calls and (reason := self.application.refusal):
+            refused, self._new_calls = _Request(self._new_calls, deadline), []
+            refused.fail(Refused(reason))
         if self._new_calls and len(self._requests) < MAX_OPEN_REQUESTS:
             count = _fitting(self._new_calls, is_first=not self._requests)
             self._number += 1
@@ -350,7 +359,9 @@ class CallQueue:
                 continue
             try:
                 promise.set_result(self._read_now(definition, method, encoded))
-            except Exception as raised:  # noqa: BLE001
+            except BaseException as raised:
+                if not isinstance(raised, Exception) and is_from_signal(raised):
+                    raise
                 fits = fits_future(type(raised))
                 promise.set_exception(raised if fits else error_of(definition, method, failure_of(raised)))
 

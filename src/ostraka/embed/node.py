@@ -215,7 +215,19 @@ class Node:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self.close()
+        try:
+            if not exception or exception[0] is None:
+                await self._require_unchanged()
+        finally:
+            await self.close()
+
+    async def _require_unchanged(self) -> None:
+        """Raise ConfigurationError if PBFT's way of storing changes an object. A test would not notice the log."""
+        if self._config.consensus == "pbft" and self._queue is not None and self._queue.refusal is None:
+            for each in self._queue.application.objects.values():
+                each.stored(is_exact=False)
+                if each.change:
+                    raise ConfigurationError(each.change)
 
     async def start(self) -> None:
         """Start the member. If it is alone, it is ready afterwards. Others may still have to wait for a quorum.

@@ -30,6 +30,7 @@ import msgspec
 from ostraka.database.commands import VERSION_11, VERSION_12
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
+from ostraka.embed.signals import is_from_signal
 from ostraka.embed.state import Snapshot
 from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.ids import Index
@@ -46,6 +47,9 @@ EXACT: Final = b"\xc1"
 
 TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
 MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as this size at least.
+
+MAX_UNSTORED_BYTES: Final = 64 << 20  # From this size of the journal on, calls are refused if a checkpoint fails.
+MAX_REPEATED_CALLS: Final = 16  # When failures have repeated more calls in total, the object's state is saved.
 
 _CHECKSUM: Final = b"w"
 _NO_CALLS: Final = Annotated[list[None], msgspec.Meta(max_length=0)]
@@ -65,27 +69,36 @@ class ReplicatedObject:
         self.saved = saved
         self.saved_at = (0, 0)  # The list of calls, and the position in it, that follow the saved state.
         self.failed: Final[set[tuple[int, int]]] = set()  # The positions of the failed calls since then.
-        self._is_reported = False
+        self.repeated = 0  # The number of calls that failures have decoded again since then.
+        self.mistake = ""  # The last reason why the object could not be stored.
+        self.change = ""  # The error message, if storing changes the object or has changed it.
 
-    def stored(self, is_exact: bool, is_trial: bool = False) -> tuple[Snapshot, Any] | None:
+    def stored(self, is_exact: bool) -> tuple[Snapshot, Any] | None:
         """The encoded state, and an object that was restored from it. None: it can't be stored, which is logged."""
-        definition = self.definition
         try:
-            saved = (definition.require_same if is_trial else definition.snapshot)(self.value, is_exact)
-            return saved, definition.restore(saved)
+            saved = self.definition.snapshot(self.value, is_exact, None if self.change else self._report_change)
+            return saved, self.definition.restore(saved)
         except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - this runs the user's `__getstate__` and `__setstate__`.
-            if not self._is_reported:
-                self._is_reported = True
-                reason = error if isinstance(error, ConfigurationError) else failure_of(error)
-                log.error("the replicated object %s needs a correction: %s", definition.name, reason)
+            is_first = not self.mistake
+            self.mistake = str(error if isinstance(error, ConfigurationError) else failure_of(error))
+            if is_first:
+                self._report(self.mistake)
             return None
+
+    def _report_change(self, message: str) -> None:
+        self.change = message
+        self._report(message)
+
+    def _report(self, message: str) -> None:
+        log.error("the replicated object %s needs a correction: %s", self.definition.name, message)
 
     def continue_with(self, stored: tuple[Snapshot, Any], position: tuple[int, int]) -> None:
         """Continue with a result of `stored`, as after a restart."""
         (self.saved, self.value), self.saved_at = stored, position
         self.failed.clear()
+        self.repeated = 0
 
 
 class ReplicatedObjects:
@@ -135,6 +148,8 @@ class ReplicatedObjects:
             self._journal_keys.append(key)
             for calls in msgspec.msgpack.decode(row, type=list[bytes]):
                 self._execute(calls)
+        self.refusal = ""  # The reason why this member proposes no more calls.
+        self._limit_journal()
 
     def execute(self, calls: bytes) -> bytes:
         replies = encode(self._execute(calls))
@@ -177,13 +192,13 @@ class ReplicatedObjects:
             try:
                 result = execute(*call.arguments)
                 results.append(None if result is None else encode_result(result, is_exact))
-            except (MemoryError, KeyboardInterrupt, SystemExit):
-                # Other replicas may have enough memory, or no signal. So this one ends, and repeats the call later.
-                raise
-            except BaseException as error:  # noqa: BLE001 - for example, CancelledError is no `Exception`.
+            except BaseException as error:
+                if isinstance(error, MemoryError) or is_from_signal(error):
+                    raise  # Other replicas may have memory, or no signal. So this one ends, and repeats the call later.
                 unchanged = unchanged or self._decode(encoded)
                 self._undo(target, unchanged, len(results))
-                if (stored := target.stored(is_exact)) is not None:
+                is_due = not is_exact or target.repeated > MAX_REPEATED_CALLS
+                if is_due and (stored := target.stored(is_exact)) is not None:
                     target.continue_with(stored, (len(self._journal) - 1, len(results) + 1))
                 else:
                     target.failed.add((len(self._journal) - 1, len(results)))
@@ -199,8 +214,9 @@ class ReplicatedObjects:
         number, start = target.saved_at
         while number < len(self._journal):
             is_present = number == len(self._journal) - 1
-            calls = present[start:failed] if is_present else self._decode(self._journal[number])[start:]
-            for position, call in enumerate(calls, start):
+            calls = present if is_present else self._decode(self._journal[number])
+            target.repeated += len(calls)
+            for position, call in enumerate(calls[start : failed if is_present else None], start):
                 owner, method = self._methods[type(call)]
                 if owner is target and (number, position) not in target.failed:
                     method.function(target.value, *call.arguments)
@@ -217,10 +233,23 @@ class ReplicatedObjects:
         self._journal_size += len(row)
         if self._is_checkpoint_due(version):
             self._write_checkpoint(version >= VERSION_12)
+            self._limit_journal()
+        elif self.refusal:  # A call that was on its way may have removed the cause.
+            self._limit_journal()
         elif self._trial_bytes < TRIAL_BYTES:  # Small programs write no checkpoint, and must see their mistakes, too.
             for each in self.objects.values():
-                stored = each.stored(version >= VERSION_12, is_trial=True)
+                stored = each.stored(version >= VERSION_12)
                 self._trial_bytes += max(len(row), len(stored[0].state) if stored else 0, MIN_TRIAL_BYTES)
+
+    def _limit_journal(self) -> None:
+        """Set `refusal` if a checkpoint has failed with a full journal, and would fail again."""
+        self.refusal = ""
+        for each in self.objects.values() if self._postponed >= 2 * MAX_UNSTORED_BYTES else ():
+            if each.stored(is_exact=True) is None:
+                self.refusal = (
+                    f"{each.mistake}, and the journal of calls is full: mend the class, for example with __getstate__, "
+                    "and start the members again; nothing was done"
+                )
 
     def _is_checkpoint_due(self, version: int) -> bool:
         full = max(self._checkpoint_bytes, self._journal_ratio * self._checkpoint_size)

@@ -9,17 +9,18 @@ from __future__ import annotations
 import contextlib
 import copy
 from collections.abc import Callable, Iterator
-from typing import Any, Final, get_type_hints
+from types import UnionType
+from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from ostraka.embed.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
-from ostraka.model.shapes import Shape
+from ostraka.model.shapes import SCALARS, Shape
 from ostraka.model.tagged import decode_tagged, encode_tagged
 
 _TAGGED: Final = ""  # The key of the tagged attributes. They are encoded together, because they may share parts.
-_PLAIN: Final = (type(None), bool, int, float, str, bytes, list, dict)
+_PLAIN: Final = SCALARS | {list, dict}
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_attributes: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
@@ -45,34 +46,44 @@ class StateFormat:
         hints = {name: type(value) for name, value in first.items() if type(value) not in _PLAIN}
         hints |= {name: hint for name, hint in get_type_hints(cls, include_extras=True).items() if name in first}
         self._with_sets: Final = {name for name, hint in hints.items() if declares_set(hint)}
+        self._unchanged_types: Final = {name: _unchanged_by(hint) for name, hint in hints.items()}
         self._decoders: Final[dict[str, msgspec.msgpack.Decoder[Any]]] = {}
         for name, hint in hints.items():
             with contextlib.suppress(TypeError):  # msgspec lacks this type, so the attribute will be tagged.
                 self._decoders[name] = msgspec.msgpack.Decoder(hint)
         self.initial: Final = self.snapshot(instance)
 
-    def snapshot(self, instance: Any, is_exact: bool = True) -> Snapshot:
+    def snapshot(
+        self, instance: Any, is_exact: bool = True, on_change: Callable[[str], None] | None = None
+    ) -> Snapshot:
         """Encode the state of an object. Raises ConfigurationError if an attribute can't be stored.
 
         Unless `is_exact`, an attribute is tagged only if members before command version 12 fail to store it. Others
-        change as they do on those members: see `require_same`.
+        change as they do on those members, and `on_change` gets an error message for each.
         """
         attributes = self._attributes(instance)
         shapes = {}
         for name, value in attributes.items():
             with self._storing(name):
                 shapes[name] = Shape(value)
-        shared = _sharing(shapes) if is_exact else set()
+        shared = _sharing(shapes)
         stored: dict[str, Any] = {}
         tagged = {}
         for name, value in attributes.items():
-            if name not in shared and self._is_default(name, value, shapes[name]):
+            shape, is_shared = shapes[name], name in shared or not shapes[name].is_tree
+            if not (is_shared and is_exact) and self._is_default(name, value, shape):
                 continue
-            encoded = None if name in shared or name == _TAGGED else self._untagged(name, value, shapes[name], is_exact)
-            if encoded is None:
+            is_tagged = name == _TAGGED or (is_shared and is_exact)
+            encoded, is_same = (None, False) if is_tagged else self._untagged(name, value, shape, is_exact)
+            if encoded is None or (is_exact and not is_same):
                 tagged[name] = value
-            else:
-                stored[name] = msgspec.Raw(encoded)
+                continue
+            stored[name] = msgspec.Raw(encoded)
+            if on_change is not None and (is_shared or not (is_same or self._has_same_tags(name, value, encoded))):
+                on_change(
+                    f"{self.cls.__name__}.{name} changes when it is stored, with PBFT or beside older members: "
+                    "annotate its type in the class, such as `members: set[str]`, and share no list or dict in it"
+                )
         if tagged:
             stored[_TAGGED] = self._tagged(tagged)
         return Snapshot(self.version, msgspec.Raw(_encode(stored)))
@@ -108,14 +119,10 @@ class StateFormat:
 
     def require_same(self, instance: Any, is_exact: bool) -> Snapshot:
         """As `snapshot`, but also raises ConfigurationError if the object would change."""
-        snapshot = self.snapshot(instance, is_exact)
-        if not is_exact and _TAGGED in (exact := _decode_attributes(self.snapshot(instance).state)):
-            for name in _decode_attributes(snapshot.state):
-                if name not in exact:
-                    raise ConfigurationError(
-                        f"{self.cls.__name__}.{name} changes when it is stored, with PBFT or beside older members: "
-                        "annotate its type in the class, such as `members: set[str]`, and share no list or dict in it"
-                    )
+        changes: list[str] = []
+        snapshot = self.snapshot(instance, is_exact, changes.append)
+        if changes:
+            raise ConfigurationError(changes[0])
         return snapshot
 
     def _is_default(self, name: str, value: Any, shape: Shape) -> bool:
@@ -126,18 +133,25 @@ class StateFormat:
         # Dicts are equal in any order, so their texts are compared, too. The order of a set may differ by chance.
         return shape.is_restored(value, default) and (shape.has_sets or repr(value) == repr(default))
 
-    def _untagged(self, name: str, value: Any, shape: Shape, is_exact: bool) -> bytes | None:
-        """Encode an attribute without its types. None: it could not be restored from that."""
-        if is_exact and not shape.is_tree:
-            return None
+    def _untagged(self, name: str, value: Any, shape: Shape, is_exact: bool) -> tuple[bytes | None, bool]:
+        """An attribute without its types (None: it can't be encoded or decoded), and True if it stays the same."""
         try:
             encoded = _encode(in_order(value, is_exact, name in self._with_sets) if shape.has_sets else value)
+            is_plain = all(map(self._unchanged_types.get(name, _PLAIN).issuperset, shape.types))
+            if is_plain and name not in self._decoders:
+                return encoded, True
             restored = self._decode(name, encoded)
-            return encoded if not is_exact or shape.is_restored(value, restored) else None
+            return encoded, is_plain or shape.is_restored(value, restored)
         except MemoryError:
             raise
         except Exception:  # noqa: BLE001 - this runs the user's `__eq__` and `__post_init__`.
-            return None
+            return None, False
+
+    def _has_same_tags(self, name: str, value: Any, encoded: bytes) -> bool:
+        """A slow comparison with the restored attribute, for values that equal nothing, such as NaN."""
+        with contextlib.suppress(TypeError, ValueError):
+            return encode_tagged(value, "") == encode_tagged(self._decode(name, encoded), "")
+        return False
 
     def _tagged(self, attributes: dict[str, Any]) -> bytes:
         try:
@@ -176,9 +190,20 @@ class StateFormat:
         return state or {}
 
 
+def _unchanged_by(hint: Any) -> frozenset[type]:
+    """The plain types that decoding by this annotation returns unchanged, or refuses."""
+    if hint is float:
+        return _PLAIN - {int}
+    if hint is Any or (get_origin(hint) or hint) in (*_PLAIN, Union, UnionType):
+        return _PLAIN.intersection(*map(_unchanged_by, get_args(hint)))
+    return frozenset()
+
+
 def _sharing(shapes: dict[str, Shape]) -> set[str]:
     """The attributes with a mutable part that another attribute has, too."""
     mutable = {name: shape.mutable for name, shape in shapes.items() if shape.mutable}
+    if len(mutable) < 2:
+        return set()
     seen: set[int] = set()
     shared: set[int] = set()
     for ids in mutable.values():

@@ -24,6 +24,7 @@ from ostraka.recipes import (
     AsyncReadWriteLock,
     AsyncRegistry,
     AsyncSemaphore,
+    barriers,
     queue,
     registry,
 )
@@ -416,3 +417,25 @@ async def test_a_configuration_goes_on_after_any_exception_of_a_callback_in_a_th
             await client.put("app/level", value)
         await until(lambda: settings.get("level") == "2")
         assert error.__name__ in caplog.text
+
+
+async def test_waiters_pass_a_barrier_that_is_closed_again_at_once(endpoint, monkeypatch):
+    async def reopen(*arguments):
+        monkeypatch.undo()
+        await client.delete("gate")
+        await client.put("gate", "")
+
+    async with AsyncClient([endpoint]) as client:
+        await client.put("gate", "")
+        monkeypatch.setattr(barriers, "wait_for_event", reopen)
+        await AsyncBarrier(client, "gate", timeout=5).wait()
+
+
+async def test_closing_a_queue_ends_its_waiting_takes(endpoint):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs", timeout=5) as jobs:
+        waiting = [asyncio.create_task(jobs.take().wait()) for _ in range(2)]
+        await until(lambda: keys(client, "__jobs/waiting/"))
+        await jobs.close()
+        for error in await asyncio.gather(*waiting, return_exceptions=True):
+            assert isinstance(error, Lost) and "closed" in str(error)
+        assert not await keys(client, "__jobs/")

@@ -57,7 +57,9 @@ class AsyncBarrier:
             await self._until_open()
 
     async def _until_open(self) -> None:
-        while (found := await self._client.range(self.name)).kvs:
+        created = 0  # Another create revision shows that the barrier was open between two reads.
+        while (found := await self._client.range(self.name)).kvs and created in (0, found.kvs[0].create_revision):
+            created = found.kvs[0].create_revision
             await wait_for_event(self._client._calls, found.revision, self.name)
 
     async def _watch(self, lost: AsyncLoss) -> None:

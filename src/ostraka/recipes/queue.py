@@ -70,6 +70,7 @@ class AsyncQueue:
         self._ttl: Final = ttl
         self._timeout: Final = timeout
         self._worker: _Worker | None = None
+        self._closings = 0  # The number of calls of `close`. A take that has begun before one of them ends.
         self._unclaimed: Final[dict[bytes, _Taken]] = {}  # The items that were taken from a full database, by key.
         self._taking: Final = asyncio.Lock()  # One task at a time takes an item.
 
@@ -80,7 +81,8 @@ class AsyncQueue:
         await self.close()
 
     async def close(self) -> None:
-        """Take no more items. Those that are not done return to the queue."""
+        """Take no more items. Those that are not done return to the queue, and waiting takes raise Lost."""
+        self._closings += 1
         for taken in self._unclaimed.values():
             taken.lost.set("its queue is closed")
         self._unclaimed.clear()
@@ -105,13 +107,14 @@ class AsyncQueue:
 
     async def _take(self) -> _Taken:
         """Wait for an item, and take it."""
+        closings = self._closings
         async with self._taking:
-            while True:
+            while closings == self._closings:
                 try:
                     if self._worker is None or self._worker.lost.is_set():
                         await self._stop_worker()
-                        self._worker = _Worker(self._client, self.name, self._ttl, self._unclaimed)
-                        await self._worker.start()
+                        self._worker = await self._start_worker(closings)
+                        continue
                     return await self._worker.take()
                 except Lost:  # This worker has lost its lease, and begins again.
                     continue
@@ -119,6 +122,16 @@ class AsyncQueue:
                     if (taken := await self._take_unclaimed()) is not None:
                         return taken
                 await asyncio.sleep(FULL_PAUSE)
+        raise NotOwner(f"the queue {self.name!r} was closed")
+
+    async def _start_worker(self, closings: int) -> _Worker | None:
+        """A new worker. None: the queue was closed meanwhile."""
+        worker = _Worker(self._client, self.name, self._ttl, self._unclaimed)
+        await worker.start()
+        if closings == self._closings:
+            return worker
+        await worker.stop()
+        return None
 
     async def _take_unclaimed(self) -> _Taken | None:
         """Take the first item without a write. None: there is none."""

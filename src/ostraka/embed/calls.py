@@ -362,8 +362,10 @@ class CallQueue:
             except BaseException as raised:
                 if not isinstance(raised, Exception) and is_from_signal(raised):
                     raise
-                fits = fits_future(type(raised))
-                promise.set_exception(raised if fits else error_of(definition, method, failure_of(raised)))
+                if isinstance(raised, Exception) and fits_future(type(raised)):
+                    promise.set_exception(raised)
+                else:
+                    promise.set_exception(error_of(definition, method, failure_of(raised)))
 
 
 def _fitting(calls: list[Call], is_first: bool) -> int:

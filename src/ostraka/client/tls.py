@@ -93,5 +93,6 @@ def tls_fault(error: BaseException | None, in_handshake: bool = False) -> TlsFau
             known = next((text for alert, text in _ALERTS.items() if reason.endswith(alert)), None)
             return TlsFault(known or (f"{_NO_TLS} ({reason})" if in_handshake else f"TLS failed: {reason}"))
         case ConnectionResetError() if in_handshake:
-            return TlsFault(f"the server closed the connection during the TLS handshake. Probably {_NO_TLS}")
+            cause = "the server closed the connection during the TLS handshake"
+            return TlsFault(f"{cause}. It is stopping or has too many connections, or {_NO_TLS}")
     return None

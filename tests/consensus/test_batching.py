@@ -51,7 +51,7 @@ def test_an_entry_waits_for_most_callers_of_the_last_one_but_not_for_more_than_i
     assert leaves_with(gathered) == wanted
 
 
-def test_nobody_waits_for_longer_than_the_last_entry_took() -> None:
+def test_no_batch_waits_longer_than_the_last_entry_took() -> None:
     gathered = after(16)
     ask(gathered, 1)
     assert gathered.due(MILLISECOND, writing=False, under_way=False) == 2 * MILLISECOND
@@ -61,7 +61,7 @@ def test_nobody_waits_for_longer_than_the_last_entry_took() -> None:
     assert slow.due(100 * MILLISECOND, writing=False, under_way=False) == 102 * MILLISECOND
 
 
-def test_one_who_asks_alone_after_many_waits_once() -> None:
+def test_a_single_caller_after_many_waits_only_once() -> None:
     gathered = after(16)
     ask(gathered, 1)
     gathered.take(2 * MILLISECOND)
@@ -71,7 +71,7 @@ def test_one_who_asks_alone_after_many_waits_once() -> None:
 
 
 @pytest.mark.parametrize(("callers", "waits"), [(3, False), (16, True)])
-def test_who_comes_late_for_an_entry_of_many_waits_until_it_is_decided(callers: int, waits: bool) -> None:
+def test_a_caller_that_misses_a_large_entry_waits_until_it_is_decided(callers: int, waits: bool) -> None:
     gathered = BatchQueue(SETTINGS, taken_at=0)
     ask(gathered, callers)
     gathered.take(0)
@@ -79,7 +79,7 @@ def test_who_comes_late_for_an_entry_of_many_waits_until_it_is_decided(callers: 
     assert gathered.due(5, writing=False, under_way=True) == (SETTINGS.linger if waits else 5)
 
 
-def test_much_leaves_at_once_and_a_busy_disk_is_waited_for() -> None:
+def test_a_large_batch_is_sent_at_once_unless_the_disk_is_busy() -> None:
     gathered = after(1)
     ask(gathered, 1)
     assert gathered.due(MILLISECOND, writing=True, under_way=True) == SETTINGS.linger
@@ -92,5 +92,5 @@ def test_a_batch_says_how_many_requests_it_has(number: int) -> None:
     assert request_count(pack((Request(b""),) * number)) == number
 
 
-def test_what_is_no_batch_has_some_number_too() -> None:
+def test_bytes_that_are_no_batch_also_have_a_request_count() -> None:
     assert request_count(b"") == 0 and request_count(b"\xdd") == 0 and request_count(b"\xff") == 15

@@ -44,7 +44,7 @@ class Watched:
 
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name)
-def test_what_can_wait_comes_to_nothing(engine: Consensus, seed: int) -> None:
+def test_an_event_that_can_wait_has_no_effect(engine: Consensus, seed: int) -> None:
     seen: Counter[str] = Counter()
 
     def restore(*made: Any, **how: Any) -> Any:

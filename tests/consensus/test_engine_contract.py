@@ -36,7 +36,7 @@ def test_requests_are_executed_once_everywhere_in_one_order(engine: Consensus, n
     cluster.check_end()
 
 
-def test_who_is_a_quorum_alone_waits_for_nobody(engine: Consensus) -> None:
+def test_a_single_voter_serves_at_once(engine: Consensus) -> None:
     """A single voter serves long before an election timeout has passed, at its first start and after a crash."""
     cluster = Cluster(engine, seed=1, nodes=1)
     for _ in range(2):
@@ -49,7 +49,7 @@ def test_who_is_a_quorum_alone_waits_for_nobody(engine: Consensus) -> None:
         cluster.start(1)
 
 
-def test_everybody_soon_executes_what_is_decided(engine: Consensus) -> None:
+def test_each_member_soon_executes_the_decided_entries(engine: Consensus) -> None:
     """A client that watches or reads at an idle member must not wait for the next heartbeat."""
     cluster = led(engine)
     leader = cluster.leader()
@@ -61,13 +61,13 @@ def test_everybody_soon_executes_what_is_decided(engine: Consensus) -> None:
         cluster.run(33)
 
 
-def test_everyone_to_whom_a_link_is_needed_is_named(engine: Consensus) -> None:
+def test_the_status_names_each_member_that_needs_a_link(engine: Consensus) -> None:
     cluster = led(engine)
     assert {member.engine.status().everyone for member in cluster.members.values()} == {(1, 2, 3)}
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_read_anywhere_sees_what_was_acknowledged_before(engine: Consensus, nodes: int) -> None:
+def test_a_read_at_any_member_sees_all_earlier_acknowledged_requests(engine: Consensus, nodes: int) -> None:
     cluster = led(engine, nodes=nodes)
     for n in cluster.members:
         cluster.propose(n)
@@ -263,5 +263,5 @@ def wretched(engine: Consensus, seed: int, turns: int = 100) -> Cluster:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_misfortunes_cost_nothing_that_was_acknowledged(engine: Consensus, seed: int) -> None:
+def test_faults_lose_no_acknowledged_request(engine: Consensus, seed: int) -> None:
     wretched(engine, seed, turns=40 if engine.signs else 100)

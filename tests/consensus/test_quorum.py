@@ -20,7 +20,7 @@ def test_any_two_majorities_share_a_member(size: int) -> None:
     assert all(quorum(ids) or quorum(set(voters) - ids) or 2 * len(ids) == size for ids in subsets)
 
 
-def test_strangers_do_not_count_and_nobody_has_no_majority() -> None:
+def test_non_members_do_not_count_and_an_empty_set_is_no_majority() -> None:
     assert not majority([1, 2, 3])({1, 4, 5})
     assert not majority([])({1, 2, 3})
 
@@ -43,7 +43,7 @@ def test_a_joint_configuration_needs_a_majority_of_each() -> None:
         ({1: 9, 2: 8, 3: 3, 4: 2, 5: 1}, 3),
     ],
 )
-def test_reached_is_what_a_majority_has(values: dict[int, int], expected: int) -> None:
+def test_the_reached_index_is_the_highest_one_that_a_majority_has(values: dict[int, int], expected: int) -> None:
     assert reached(majority(values), values) == expected
 
 
@@ -54,7 +54,7 @@ def test_reached_in_a_joint_configuration_is_the_lesser() -> None:
 
 
 @pytest.mark.parametrize("count", range(1, 11))
-def test_byzantine_quorums_share_one_who_does_not_lie(count: int) -> None:
+def test_byzantine_quorums_share_a_correct_member(count: int) -> None:
     """The correct members alone are a quorum, and every weak quorum has a correct member."""
     nodes = set(range(1, count + 1))
     lying = faulty(count)

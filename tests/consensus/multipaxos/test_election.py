@@ -28,13 +28,13 @@ def test_a_promise_waits_for_its_save_and_tells_all_that_was_accepted() -> None:
     assert send.message == Promise(Ballot(4, 2), 0, (pvalue(2, (1, 3), b"b"), pvalue(5, (1, 3), b"e")))
 
 
-def test_what_the_asker_knows_as_chosen_is_left_out() -> None:
+def test_a_promise_omits_the_slots_that_the_candidate_knows_as_chosen() -> None:
     lone = Lone([Voted(pvalue(slot, (1, 3), b"x")) for slot in (1, 2, 3)])
     lone.receive(2, Prepare(Ballot(4, 2), 3))
     assert [each.value.index for each in lone.said(Promise).accepted] == [3]
 
 
-def test_how_far_all_is_chosen_is_told() -> None:
+def test_a_promise_reports_the_last_chosen_slot() -> None:
     """Trap T1."""
     lone = Lone()
     lone.receive(2, Accept(Ballot(1, 2), (value(1, b"a"), value(2, b"b")), 1, 0))
@@ -61,13 +61,13 @@ def test_the_same_prepare_gets_the_same_promise_again() -> None:
     assert lone.sends(Promise)[0].after == 1
 
 
-def test_nobody_asks_under_the_ballot_of_another() -> None:
+def test_a_prepare_with_the_ballot_of_another_member_is_refused() -> None:
     lone = Lone()
     lone.receive(3, Prepare(Ballot(1, 2), 1))
     assert not lone.records() and not lone.sends(Promise)
 
 
-def test_who_hears_a_leader_supports_nobody_else() -> None:
+def test_an_acceptor_with_a_live_leader_supports_no_other_candidate() -> None:
     """Trap T12. A leadership transfer is the exception."""
     lone = Lone()
     lone.receive(2, Accept(Ballot(1, 2), (), 0, 0))
@@ -83,7 +83,7 @@ def test_who_hears_a_leader_supports_nobody_else() -> None:
     assert lone.sends(Support)
 
 
-def test_nobodys_promise_moves_before_enough_would_promise() -> None:
+def test_no_promise_changes_before_a_quorum_would_promise() -> None:
     lone = Lone()
     lone.wake()
     assert lone.said(Canvass).ballot == (1, 1) and lone.replica.promised == (0, 0)
@@ -120,7 +120,7 @@ def test_a_second_promise_of_the_same_member_changes_nothing() -> None:
     assert (role.learn_upto, role.recovered_upto, role.next) == (0, 0, 1) and lone.all(Discarded)
 
 
-def test_a_late_promise_does_not_touch_what_was_proposed() -> None:
+def test_a_late_promise_does_not_change_proposed_values() -> None:
     """Trap T3."""
     lone = Lone()
     role = lone.lead()
@@ -150,7 +150,7 @@ def test_a_leader_without_a_quorum_gives_up() -> None:
     raise AssertionError("it leads for ever")
 
 
-def test_a_leader_that_stands_still_again_and_again_steps_down_without_a_quorum() -> None:
+def test_a_leader_that_is_paused_repeatedly_steps_down_without_a_quorum() -> None:
     lone = Lone()
     lone.lead()
     timeout = lone.replica.settings.election_timeout

@@ -29,7 +29,7 @@ def following() -> Lone:
     return lone
 
 
-def test_what_was_forwarded_is_named_when_it_is_decided_here() -> None:
+def test_a_forwarded_batch_is_matched_with_its_callers_when_it_is_decided() -> None:
     lone = following()
     lone.propose(1, 2)
     forward = lone.said(Forward)
@@ -41,7 +41,7 @@ def test_what_was_forwarded_is_named_when_it_is_decided_here() -> None:
 
 
 @pytest.mark.parametrize("what", ["another leader", "a broken link", "a new link"])
-def test_what_was_forwarded_is_lost_with_the_leader(what: str) -> None:
+def test_forwarded_batches_are_lost_with_the_leader(what: str) -> None:
     lone = following()
     lone.propose(1)
     lone.do(ChangeMembers(2, Members((1, 2))))
@@ -53,7 +53,7 @@ def test_what_was_forwarded_is_lost_with_the_leader(what: str) -> None:
     assert lone.all(Lost) == [Lost((1, 2))] and lone.replica.pending.own_bytes == 0
 
 
-def test_a_forward_is_taken_in_once_and_only_under_its_ballot() -> None:
+def test_a_forward_is_accepted_once_and_only_under_its_ballot() -> None:
     lone = Lone()
     ballot = lone.lead().ballot
     packed = pack((Request(b"x"),))
@@ -65,7 +65,7 @@ def test_a_forward_is_taken_in_once_and_only_under_its_ballot() -> None:
     assert not lone.sends(ForwardRefused) and lone.replica.log.last == 1
 
 
-def test_a_former_leader_refuses_only_what_it_never_took_in() -> None:
+def test_a_former_leader_refuses_only_batches_that_it_never_accepted() -> None:
     lone = Lone()
     ballot = lone.lead().ballot
     lone.receive(2, Forward(ballot, 5, 1, b""))
@@ -86,7 +86,7 @@ def test_a_refused_request_never_happens() -> None:
     assert lone.all(Rejected) == [Rejected((1,), Why.OVERLOADED, 2)]
 
 
-def test_a_wish_for_other_members_comes_true_once() -> None:
+def test_a_requested_membership_change_is_executed_once() -> None:
     lone = following()
     lone.do(ChangeMembers(7, Members((1, 2))))
     ask = lone.said(ForwardChange)

@@ -33,7 +33,7 @@ def test_going_back_is_noticed(field: str, less: object) -> None:
         invariant.observe(replica)
 
 
-def test_executing_what_is_not_chosen_is_noticed() -> None:
+def test_the_execution_of_an_unchosen_value_is_noticed() -> None:
     replica = having()
     replica.delivered = 1
     with pytest.raises(AssertionError, match="not applied ≤ decided ≤ chosen"):
@@ -64,7 +64,7 @@ def test_two_values_chosen_are_noticed() -> None:
         invariant.observe(having(pvalue(1, (2, 2), b"b"), node=3, chosen=1))
 
 
-def test_all_are_evaluated() -> None:
+def test_all_invariants_are_evaluated() -> None:
     kinds = {
         kind for _, kind in inspect.getmembers(invariants, inspect.isclass) if kind.__module__ == invariants.__name__
     }

@@ -47,7 +47,7 @@ def test_a_leader_reads_alone_for_as_long_as_the_lease_lasts() -> None:
     assert not reads(leading(), later=LEASE), "the lease excludes its last instant"
 
 
-def test_only_what_is_chosen_makes_a_lease() -> None:
+def test_only_a_chosen_value_makes_a_lease() -> None:
     lone = leading()
     lone.now += LEASE
     lone.propose(2)
@@ -109,7 +109,7 @@ def called(chosen: int, *accepted: int) -> Lone:
     return lone
 
 
-def test_an_heir_need_not_wait_for_a_lease_that_was_given_up() -> None:
+def test_the_target_of_a_transfer_need_not_wait_for_a_released_lease() -> None:
     assert not called(1).replica.role.waits  # type: ignore[union-attr]
     assert called(1, 2).replica.role.waits, "slot 2 was proposed after the TakeOver message"  # type: ignore[union-attr]
     assert called(0).replica.role.waits  # type: ignore[union-attr]

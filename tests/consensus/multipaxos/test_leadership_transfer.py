@@ -38,7 +38,7 @@ def handing_over() -> Lone:
     return lone
 
 
-def test_only_a_leader_hands_over_and_only_to_another_voter() -> None:
+def test_only_a_leader_transfers_leadership_and_only_to_another_voter() -> None:
     lone = Lone()
     lone.receive(2, Accept(TWO, (), 0, 0))
     lone.do(TransferLeadership(1, 3))
@@ -50,7 +50,7 @@ def test_only_a_leader_hands_over_and_only_to_another_voter() -> None:
     assert lone.all(Done) == [Done((3,))], "n1 leads already"
 
 
-def test_the_heir_is_told_once_all_is_chosen_and_it_knows_it() -> None:
+def test_the_target_is_told_to_campaign_once_it_knows_that_all_slots_are_chosen() -> None:
     lone = Lone()
     lone.lead()
     lone.propose(1)
@@ -64,7 +64,7 @@ def test_the_heir_is_told_once_all_is_chosen_and_it_knows_it() -> None:
     assert lone.said(TakeOver) == TakeOver(lone.replica.promised, 1)
 
 
-def test_no_request_is_taken_in_during_it_and_the_own_ones_wait_for_the_heir() -> None:
+def test_a_transfer_accepts_no_request_and_the_leaders_own_requests_wait_for_the_target() -> None:
     lone = handing_over()
     ballot = lone.replica.promised
     lone.propose(1)
@@ -78,7 +78,7 @@ def test_no_request_is_taken_in_during_it_and_the_own_ones_wait_for_the_heir() -
 
 
 @pytest.mark.parametrize(("told", "end"), [(True, Lost((7,))), (False, Rejected((7,), Why.BEHIND, 1))])
-def test_it_is_abandoned_and_who_asked_learns_whether_it_may_yet_happen(told: bool, end: Lost | Rejected) -> None:
+def test_an_abandoned_transfer_tells_its_caller_if_it_may_still_happen(told: bool, end: Lost | Rejected) -> None:
     lone = Lone()
     role = lone.lead()
     if not told:
@@ -93,7 +93,7 @@ def test_it_is_abandoned_and_who_asked_learns_whether_it_may_yet_happen(told: bo
     assert lone.now <= role.since + lone.replica.settings.election_timeout
 
 
-def test_another_heir_or_a_failed_disk_ends_it() -> None:
+def test_another_target_or_a_failed_disk_ends_a_transfer() -> None:
     lone = handing_over()
     lone.receive(3, Accept(Ballot(4, 3), (), 0, 0))
     assert lone.all(Lost) == [Lost((7,))] and lone.replica.transfer is None
@@ -102,7 +102,7 @@ def test_another_heir_or_a_failed_disk_ends_it() -> None:
     assert lone.all(Lost) == [Lost((7,))]
 
 
-def test_the_heir_prepares_at_once() -> None:
+def test_the_target_prepares_at_once() -> None:
     lone = Lone()
     lone.receive(2, Accept(TWO, (), 0, 0))
     lone.receive(3, TakeOver(TWO, 0))
@@ -111,14 +111,14 @@ def test_the_heir_prepares_at_once() -> None:
     assert lone.said(Prepare) == Prepare(Ballot(2, 1), 1, handed_over=True)
 
 
-def test_a_learner_is_no_heir() -> None:
+def test_a_learner_cannot_be_the_target() -> None:
     lone = Lone(members=Members((2, 3), (1,)))
     lone.receive(2, Accept(TWO, (), 0, 0))
     lone.receive(2, TakeOver(TWO, 0))
     assert not lone.sends(Prepare)
 
 
-def test_who_comes_first_is_handed_to_once_it_is_there_and_knows_all() -> None:
+def test_a_member_with_higher_priority_gets_the_leadership_once_it_has_caught_up() -> None:
     lone = Lone(priority=6)
     ballot = lone.lead().ballot
     lone.receive(2, PriorityClaim(ballot, 5), PriorityClaim(ballot, 6))

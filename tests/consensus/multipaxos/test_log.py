@@ -30,7 +30,7 @@ def test_a_later_pvalue_takes_the_place_of_an_earlier() -> None:
     assert made.size == before - value(1, b"1").size() + value(1, b"longer").size()
 
 
-def test_what_is_forgotten_is_not_put_again() -> None:
+def test_a_discarded_slot_is_not_stored_again() -> None:
     made = log(1, 2, 4)
     made.forget(2)
     assert (made.base, made.first, made.last) == (2, 3, 4) and made.after(0) == (pvalue(4, (1, 1), b"4"),)

@@ -10,7 +10,7 @@ from ostraka.model.requests import SnapshotMeta
 from .lone import THREE, Lone, pvalue
 
 
-def test_what_was_accepted_stays_until_the_state_that_settles_it_is_here() -> None:
+def test_accepted_values_stay_until_a_state_that_covers_them_is_installed() -> None:
     """Trap T7: a new leader may still need these values, because another acceptor that holds them may be lost."""
     lone = Lone([Voted(pvalue(slot, (1, 3), b"x")) for slot in (1, 2, 50)])
     state = SnapshotMeta(1, 40, 40, THREE)

@@ -47,7 +47,7 @@ OTHERS = [
 
 
 @pytest.mark.parametrize("said", [*GOLDEN, *OTHERS], ids=lambda said: type(said).__name__)
-def test_what_is_decoded_is_what_was_said(said: msgspec.Struct) -> None:
+def test_each_message_decodes_to_its_original(said: msgspec.Struct) -> None:
     union = m.MultiPaxosRecord if isinstance(said, get_args(m.MultiPaxosRecord)) else m.MultiPaxosMessage
     data = msgspec.msgpack.encode(said)
     assert msgspec.msgpack.decode(data, type=union) == said
@@ -55,7 +55,7 @@ def test_what_is_decoded_is_what_was_said(said: msgspec.Struct) -> None:
         assert data.hex() == GOLDEN[said], "its bytes have changed: give a new kind a new tag instead"
 
 
-def test_all_are_here_and_their_tags_stay() -> None:
+def test_all_messages_are_listed_and_keep_their_tags() -> None:
     assert {type(said) for said in (*GOLDEN, *OTHERS)} == {
         *get_args(m.MultiPaxosMessage),
         *get_args(m.MultiPaxosRecord),

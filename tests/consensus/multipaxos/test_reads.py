@@ -9,7 +9,7 @@ from ostraka.model.events import Read
 from .lone import Lone, pvalue
 
 
-def test_no_read_while_a_lower_ballot_may_have_chosen_what_is_not_known() -> None:
+def test_no_read_is_answered_while_a_lower_ballot_may_have_chosen_an_unknown_value() -> None:
     """Trap T10: a value that only one acceptor holds could otherwise be chosen after the read."""
     lone = Lone()
     ballot = lone.lead(pvalue(1, (1, 2), b"a")).ballot

@@ -43,7 +43,9 @@ A, B, C = (1, 1), (1, 2), (2, 1)
         ([[(1, A, b"a"), (1, A, b"a")]], {1: b"a"}),
     ],
 )
-def test_pmax(told: list[list[tuple[int, tuple[int, int], bytes]]], again: dict[int, bytes]) -> None:
+def test_pmax_returns_the_value_of_the_highest_ballot(
+    told: list[list[tuple[int, tuple[int, int], bytes]]], again: dict[int, bytes]
+) -> None:
     """For each slot, `pmax` returns the value of the highest ballot, in whatever order the promises come."""
     sources = [[pvalue(*each) for each in source] for source in told]
     for order in (sources, sources[::-1]):
@@ -53,7 +55,7 @@ def test_pmax(told: list[list[tuple[int, tuple[int, int], bytes]]], again: dict[
 @pytest.mark.parametrize(
     ("slots", "found"), [([], []), ([1], [(1, 1)]), ([1, 2, 3], [(1, 3)]), ([1, 3, 4, 9], [(1, 1), (3, 4), (9, 9)])]
 )
-def test_runs(slots: list[int], found: list[tuple[int, int]]) -> None:
+def test_slots_are_grouped_into_runs(slots: list[int], found: list[tuple[int, int]]) -> None:
     assert runs(slots) == found
 
 
@@ -138,7 +140,7 @@ def test_two_others_choose_and_nothing_is_executed_before_it_is_durable_here() -
     assert lone.all(Commit)
 
 
-def test_an_acceptance_is_counted_by_who_sent_it() -> None:
+def test_an_acceptance_is_counted_by_its_sender() -> None:
     lone = Lone(members=Members((1, 2, 3, 4, 5)))
     lone.wake()
     ballot = Ballot(1, 1)
@@ -168,7 +170,7 @@ def test_an_acceptance_of_another_ballot_counts_for_nothing() -> None:
 
 
 @pytest.mark.parametrize("our_disk_is_first", [True, False])
-def test_a_value_leaves_at_once_and_the_next_gathers_until_it_is_saved_or_chosen(our_disk_is_first: bool) -> None:
+def test_a_value_is_sent_at_once_and_the_next_batch_grows_until_it_is_saved_or_chosen(our_disk_is_first: bool) -> None:
     """The other disks may still be writing the first value when the second is sent."""
     lone = Lone(linger=4 * MILLISECOND)
     role = lone.lead()
@@ -188,7 +190,7 @@ def test_a_value_leaves_at_once_and_the_next_gathers_until_it_is_saved_or_chosen
     assert len(proposed.batches) == 2
 
 
-def test_gathering_ends_by_time_and_by_size() -> None:
+def test_batching_ends_by_time_and_by_size() -> None:
     lone = Lone(linger=4 * MILLISECOND)
     role = lone.lead()
     lone.propose(1)
@@ -222,7 +224,7 @@ def test_after_a_value_of_many_callers_the_next_waits_for_them_but_not_for_long(
     assert list(role.open) == [3], "no other request has come"
 
 
-def test_who_waits_for_a_full_window_does_not_wake_for_it() -> None:
+def test_a_leader_with_a_full_window_sets_no_deadline_for_its_batch() -> None:
     lone = Lone(linger=4 * MILLISECOND)
     lone.lead()
     for token in range(1, ALPHA + 2):
@@ -231,7 +233,7 @@ def test_who_waits_for_a_full_window_does_not_wake_for_it() -> None:
     assert lone.replica.log.last == ALPHA and lone.replica.deadline is not None and lone.replica.deadline > lone.now
 
 
-def test_what_nobody_answers_is_sent_again() -> None:
+def test_an_unanswered_accept_is_sent_again() -> None:
     lone = Lone()
     lone.lead()
     lone.propose(1)
@@ -255,7 +257,7 @@ def test_a_large_value_has_more_time_before_it_is_sent_again() -> None:
     assert lone.now >= proposed + 4 * lone.settings.heartbeat
 
 
-def test_a_new_leader_proposes_again_what_was_accepted_and_fills_holes() -> None:
+def test_a_new_leader_proposes_accepted_values_again_and_fills_holes() -> None:
     """Trap T2."""
     lone = Lone([Voted(pvalue(1, (1, 3), b"mine"))])
     role = lone.lead(pvalue(3, (1, 2), b"theirs"))
@@ -264,7 +266,7 @@ def test_a_new_leader_proposes_again_what_was_accepted_and_fills_holes() -> None
     assert role.open[3].value == pvalue(3, (1, 2), b"theirs").value, "the value is the same, only the ballot is new"
 
 
-def test_what_was_accepted_long_ago_tells_nothing_of_the_time() -> None:
+def test_a_value_that_was_accepted_long_ago_does_not_set_the_cluster_time() -> None:
     """A former leader may have advanced the cluster time alone. With that time, leases would end too early."""
     old = PValue(Ballot(1, 3), Entry(2, 1, 10**12, Kind.REQUESTS, (Batch(9, 9, 2, b"a"),)))
     lone = Lone([HardState(old.ballot, ((0, THREE),), 0, 0), Voted(old)])
@@ -277,7 +279,7 @@ def test_what_was_accepted_long_ago_tells_nothing_of_the_time() -> None:
     assert entries[1].stamp == entries[0].stamp < 10**12
 
 
-def test_what_somebody_knows_as_chosen_is_learnt_before_anything_is_proposed() -> None:
+def test_a_new_leader_learns_known_chosen_values_before_it_proposes() -> None:
     """Trap T1."""
     lone = Lone()
     role = lone.lead(chosen=2)
@@ -287,7 +289,7 @@ def test_what_somebody_knows_as_chosen_is_learnt_before_anything_is_proposed() -
     assert lone.replica.chosen == 2 and list(role.open) == [3]
 
 
-def test_only_what_was_accepted_under_the_leaders_ballot_is_taken_as_chosen() -> None:
+def test_only_values_accepted_under_the_leaders_ballot_are_taken_as_chosen() -> None:
     """In a slot that was accepted under a lower ballot, another value may have been chosen."""
     lone = Lone([Voted(pvalue(1, (1, 3), b"old"))])
     lone.receive(2, Accept(Ballot(2, 2), (), 1, 0))
@@ -299,7 +301,7 @@ def test_only_what_was_accepted_under_the_leaders_ballot_is_taken_as_chosen() ->
     assert commit.entries[0].batches == value(1, b"new").batches
 
 
-def test_no_goal_is_named_before_all_is_settled() -> None:
+def test_a_recovering_member_gets_no_goal_before_all_slots_are_settled() -> None:
     """A member in log recovery must learn all chosen values, and a new leader knows them only from promises."""
     lone = Lone()
     ballot = lone.lead(pvalue(1, (1, 3), b"x")).ballot

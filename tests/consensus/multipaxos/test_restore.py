@@ -23,7 +23,7 @@ def test_the_promise_and_the_schedule_come_back() -> None:
     assert lone.replica.highest_round == 7, "its next ballot must be higher"
 
 
-def test_what_was_recorded_as_chosen_is_known_and_executed_at_once() -> None:
+def test_values_recorded_as_chosen_are_executed_at_once() -> None:
     accepted = [Voted(pvalue(slot, (1, 2), b"a")) for slot in (1, 2, 3)]
     lone = Lone([*accepted, HardState(Ballot(1, 2), ((0, THREE),), 2)])
     assert lone.replica.chosen == 2
@@ -44,7 +44,7 @@ def test_the_last_that_was_accepted_in_a_slot_counts() -> None:
     assert lone.replica.chosen == 0, "the chosen slots are learnt again"
 
 
-def test_what_an_installed_state_settles_is_gone_and_the_rest_stays() -> None:
+def test_an_installed_state_removes_the_slots_that_it_covers_and_keeps_the_others() -> None:
     """Installing a snapshot never lowers a promise, and removes no value that was accepted above the snapshot."""
     records = [
         HardState(Ballot(9, 2), ((0, THREE),)),

@@ -19,7 +19,7 @@ from .lone import FOUR, Lone, batch, commit, entry, forward, pre_prepare, prepar
 A, B = entry(1, b"a"), entry(1, b"b")
 
 
-def test_a_backup_says_what_it_accepts_once_that_is_durable() -> None:
+def test_a_backup_sends_its_prepare_once_the_proposal_is_durable() -> None:
     """Trap 29."""
     lone = Lone()
     lone.receive(1, pre_prepare(A))
@@ -50,7 +50,7 @@ def test_one_proposal_of_a_view_is_accepted_for_an_index() -> None:
     ("voters", "enough"),
     [((3,), True), ((4,), True), ((), False), ((1,), False)],  # Plus our own prepare and the primary's proposal.
 )
-def test_prepared_is_what_a_quorum_has_accepted(voters: Sequence[int], enough: bool) -> None:
+def test_an_entry_is_prepared_when_a_quorum_has_accepted_it(voters: Sequence[int], enough: bool) -> None:
     """An entry is prepared by two prepares of different backups that match the pre-prepare. (OSDI '99 §4.2)"""
     lone = Lone()
     lone.receive(1, pre_prepare(A))
@@ -91,7 +91,7 @@ def test_executed_once_a_quorum_has_committed_and_it_is_durable_here() -> None:
     assert [each.index for each in done.entries] == [1]
 
 
-def test_a_quorums_commits_decide_for_one_who_was_left_out() -> None:
+def test_a_quorums_commits_decide_for_a_member_that_got_no_proposal() -> None:
     """Trap 23: the primary never sent this entry. Any member may send it, because its digest proves it."""
     lone = Lone(own_id=4)
     for node in (1, 2, 3):
@@ -104,7 +104,7 @@ def test_a_quorums_commits_decide_for_one_who_was_left_out() -> None:
     assert lone.all(effects.Commit)
 
 
-def test_what_comes_before_its_window_waits_for_it() -> None:
+def test_a_proposal_beyond_the_window_waits_for_it() -> None:
     """Trap 14: the primary may know of a stable checkpoint before this replica does."""
     lone = Lone()  # A window of 8.
     lone.receive(1, pre_prepare(entry(9, b"early")))
@@ -113,7 +113,7 @@ def test_what_comes_before_its_window_waits_for_it() -> None:
     assert lone.replica.log.get(17) is None
 
 
-def test_nobody_takes_the_place_of_what_comes_early() -> None:
+def test_a_proposal_of_a_distant_view_does_not_replace_a_waiting_one() -> None:
     """Trap 28: a proposal for a distant view, which may never begin, must not replace an earlier one."""
     lone = Lone()
     soon, far = pre_prepare(entry(9, b"soon")), pre_prepare(entry(9, b"far", view=399), view=399, by=4)
@@ -177,7 +177,7 @@ def test_a_primary_that_is_behind_tells_nothing_of_the_time() -> None:
         Entry(1, 0, 1, EntryKind.NOOP, (batch(b"a"),)),
     ],
 )
-def test_what_no_primary_would_propose(wrong: Entry) -> None:
+def test_proposals_that_no_correct_primary_would_send_are_refused(wrong: Entry) -> None:
     lone = Lone()
     lone.receive(1, pre_prepare(wrong))
     assert not lone.sends(Prepare)
@@ -192,7 +192,7 @@ def test_forged_messages_change_nothing() -> None:
     assert [each.reason for each in lone.all(effects.Discarded)] == ["forged"]
 
 
-def test_a_vote_for_what_is_certain_is_not_even_checked() -> None:
+def test_a_vote_for_a_decided_entry_is_not_verified() -> None:
     lone = Lone()
     lone.receive(1, pre_prepare(A))
     lone.receive(3, prepare(A, 3))
@@ -202,7 +202,7 @@ def test_a_vote_for_what_is_certain_is_not_even_checked() -> None:
     assert lone.all(effects.Verify), "a contradicting vote may prove a member faulty"
 
 
-def test_batches_gather_while_others_are_under_way() -> None:
+def test_batches_accumulate_while_others_are_in_progress() -> None:
     lone = Lone(own_id=1, linger=5)
     lone.save()
     lone.wait(10)
@@ -214,7 +214,7 @@ def test_batches_gather_while_others_are_under_way() -> None:
     assert [each.number for each in of.batches] == [2, 3]
 
 
-def test_a_batch_is_taken_in_once() -> None:
+def test_a_batch_is_accepted_once() -> None:
     lone = Lone(own_id=1)
     lone.save()
     same: Batch = batch(b"a")
@@ -223,7 +223,7 @@ def test_a_batch_is_taken_in_once() -> None:
     assert not lone.sends(PrePrepare)
 
 
-def test_votes_name_their_kind() -> None:
+def test_the_signature_of_a_vote_covers_its_kind() -> None:
     """The signature of a prepare is not valid for a commit."""
     lone = Lone()
     vote = prepare(A, 3)
@@ -232,7 +232,7 @@ def test_votes_name_their_kind() -> None:
 
 
 @pytest.mark.parametrize("first", [A, B])
-def test_who_says_two_things_late_is_convicted_too(first: Entry) -> None:
+def test_a_late_equivocation_is_proven_too(first: Entry) -> None:
     """Once a quorum has committed an entry, a replica checks further votes only if they contradict others."""
     lone = Lone()
     lone.receive(1, pre_prepare(A))

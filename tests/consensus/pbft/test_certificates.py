@@ -51,12 +51,12 @@ def founded(message: Message, sender: int, by: Configuration = OURS) -> bool:
         return False
 
 
-def test_what_is_signed_for_one_thing_is_worth_nothing_for_another() -> None:
+def test_a_signature_is_invalid_for_another_statement() -> None:
     said = {statement(kind, view, index, b"d") for kind in Kind for view in (1, 2) for index in (1, 2)}
     assert len(said) == 4 * len(Kind)
 
 
-def test_votes_are_their_senders_own() -> None:
+def test_a_vote_counts_only_for_its_signer() -> None:
     assert founded(prepare(A, 3), 3) and not founded(prepare(A, 3), 4) and not founded(prepare(A, 9), 9)
     assert founded(pre_prepare(A), 3), "any member may pass a proposal on"
     assert not founded(pre_prepare(A, by=3), 3), "only the primary proposes"
@@ -95,7 +95,7 @@ def test_a_client_that_signs_is_not_spoken_for_by_its_node() -> None:
         ([prepared(entry(9, b"far"))], False),  # Beyond the window. (Trap 28)
     ],
 )
-def test_a_view_change_proves_what_it_says_to_be_prepared(certificates: Sequence[object], fine: bool) -> None:
+def test_a_view_change_must_prove_its_prepared_entries(certificates: Sequence[object], fine: bool) -> None:
     assert founded(view_change(2, 3, *certificates), 3) == fine  # type: ignore[arg-type]
 
 
@@ -122,7 +122,7 @@ def new_view(*changes: tuple[int, ViewChange], by: int = 2) -> NewView:
     return NewView(1, changes, (), signer(by)(opening_of(bare)))
 
 
-def test_a_new_view_brings_the_wishes_of_a_quorum() -> None:
+def test_a_new_view_contains_the_view_changes_of_a_quorum() -> None:
     """Traps 19 and 20: the view changes must come from distinct senders, and must be for this view."""
     one, two, three = ((node, view_change(1, node)) for node in (1, 3, 4))
     assert founded(new_view(one, two, three), 2)

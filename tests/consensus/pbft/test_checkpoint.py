@@ -69,7 +69,7 @@ def test_a_checkpoint_is_stable_once_a_quorum_has_signed_the_same() -> None:
     assert [node for node, _ in lone.replica.stable.checkpoints] == [1, 2, 3]
 
 
-def test_the_window_moves_for_one_who_is_behind() -> None:
+def test_the_window_moves_for_a_lagging_member() -> None:
     lone = Lone()
     meta = SnapshotMeta(0, 8, 8, FOUR, b"root")
     for node in (1, 3, 4):
@@ -135,7 +135,7 @@ def test_after_a_lie_another_source_comes_first() -> None:
     assert lone.all(FetchSnapshot) == [FetchSnapshot(meta, (1, 3))]
 
 
-def test_who_needs_what_is_forgotten_is_offered_the_state() -> None:
+def test_a_member_that_needs_discarded_entries_is_offered_the_state() -> None:
     lone, meta = at_checkpoint()
     lone.replica.settings = msgspec.structs.replace(lone.replica.settings, tail=0)
     lone.do(SnapshotTaken(meta), Applied(4, 4))
@@ -150,7 +150,7 @@ def test_who_needs_what_is_forgotten_is_offered_the_state() -> None:
     assert state.meta == meta and state.proof.digest == digest_of(meta)
 
 
-def test_who_needs_a_state_that_nobody_holds_any_more_gets_the_next_one() -> None:
+def test_a_member_that_needs_a_discarded_state_gets_the_next_one() -> None:
     """An idle cluster must propose an entry to reach the next state, but only while the member still reports."""
     lone = Lone(own_id=1, tail=0)
     for token in range(1, 5):
@@ -190,7 +190,7 @@ def test_a_state_that_f_plus_1_have_is_true_and_moves_no_window() -> None:
     assert lone.said(Checkpoint).digest == digest_of(meta)
 
 
-def test_who_hears_no_votes_is_shown_what_is_stable_however_busy_it_is() -> None:
+def test_a_busy_learner_is_offered_the_stable_checkpoint() -> None:
     """A learner gets no votes. Without this offer, a learner that is never idle could never discard its log."""
     lone = Lone()
     for last in (4, 8, 12):

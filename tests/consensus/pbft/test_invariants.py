@@ -23,7 +23,7 @@ def saved(own_id: int = 2) -> Lone:
     return lone
 
 
-def test_what_goes_back_is_noticed() -> None:
+def test_a_step_backwards_is_noticed() -> None:
     lone, observer = saved(), invariants.NothingGoesBack()
     lone.replica.executed = 3
     observer.observe(lone.replica)

@@ -21,7 +21,7 @@ def log() -> Log:
     return found
 
 
-def test_what_is_decided_is_told_without_gaps() -> None:
+def test_decided_entries_are_delivered_without_gaps() -> None:
     found = log()
     assert [of for of, _ in found.decided(1, 10_000)] == [A, B]
     assert [of for of, _ in found.decided(1, 1)] == [A]

@@ -72,7 +72,7 @@ def test_views_go_round_among_the_voters_of_their_configuration() -> None:
         (Members((1,), keys=((1, key_of(9)),)), Why.NO_KEY),
     ],
 )
-def test_who_can_follow_on_the_present_members(wanted: Members, why: Why | None) -> None:
+def test_only_valid_configurations_can_follow_the_present_one(wanted: Members, why: Why | None) -> None:
     assert objection(wanted, FOUR) == why
 
 
@@ -136,7 +136,7 @@ def test_others_begin_once_the_state_with_them_is_stable() -> None:
     assert lone.said(SnapshotOffer).held == 1, "n3 is offered the state and its certificate"
 
 
-def test_what_a_former_member_has_asked_for_is_expected_of_nobody() -> None:
+def test_a_batch_of_a_former_member_is_expected_of_no_primary() -> None:
     """An entry with the batch is refused. Each primary would be replaced, for proposing it or for not doing so."""
     lone = changed()
     (done,) = lone.all(Executed)
@@ -163,20 +163,20 @@ def test_a_view_whose_checkpoint_brings_others_ends_with_that() -> None:
     assert lone.replica.view == VIEWS_PER_CONFIGURATION and lone.replica.log.get(2) is None and not lone.sends(Prepare)
 
 
-def test_too_few_wishes_are_noticed_by_the_backups() -> None:
+def test_backups_notice_a_change_that_too_few_members_have_requested() -> None:
     lone = Lone()
     of = Entry(1, 0, 1, Kind.MEMBERS, (), THREE)
     lone.receive(1, PrePrepare(0, of, ((1, change_request(1).signature),), pre_prepare(of).signature))
     assert lone.replica.log.get(1) is None
 
 
-def test_what_is_so_already_is_done_and_what_begins_elsewhere_refused() -> None:
+def test_a_change_without_effect_is_done_and_one_from_other_members_is_refused() -> None:
     lone = Lone()
     lone.do(ChangeMembers(1, FOUR), ChangeMembers(2, THREE, base=members(1, 2)))
     assert lone.all(Done) == [Done((1,))] and lone.all(Rejected) == [Rejected((2,), Why.CHANGED, 1)]
 
 
-def test_a_wish_is_sent_again_and_the_last_word_counts() -> None:
+def test_a_requested_change_is_sent_again_and_the_last_request_counts() -> None:
     lone = Lone(own_id=1)
     lone.do()
     lone.save()
@@ -187,7 +187,7 @@ def test_a_wish_is_sent_again_and_the_last_word_counts() -> None:
     assert lone.all(Lost) == [Lost((7,))] and lone.said(ChangeRequest).members == members(1, 2, 4)
 
 
-def test_who_was_away_is_led_on_by_whoever_has_taken_over() -> None:
+def test_a_member_that_was_away_learns_from_the_new_members() -> None:
     """All members known to the replica have left. It reports to the new ones, and trusts their certificates."""
     lone = Lone(own_id=4)
     lone.receive(5, Report(VIEWS_PER_CONFIGURATION, True, 9, 9))
@@ -200,7 +200,7 @@ def test_who_was_away_is_led_on_by_whoever_has_taken_over() -> None:
     assert not lone.sends(Report) and not lone.all(Verify), "all other messages from unknown nodes are ignored"
 
 
-def test_who_missed_a_change_takes_part_before_it_has_a_state() -> None:
+def test_a_member_that_missed_a_change_votes_before_it_has_a_state() -> None:
     """After a crash of all members, none may hold a state, and without this vote there might never be one."""
     lone = Lone(own_id=1)
     others = members(1, 2, 3, 4, 5)
@@ -230,7 +230,7 @@ def test_who_missed_a_change_takes_part_before_it_has_a_state() -> None:
     assert last.index == 5 and last.stamp >= later.stamp, "it now knows the cluster time"
 
 
-def test_who_is_behind_a_change_helps_to_certify_it() -> None:
+def test_a_member_that_is_behind_a_change_helps_to_certify_it() -> None:
     """Otherwise, too few members might sign the checkpoint that must be stable before they go on."""
     lone = Lone()
     lone.do()
@@ -250,7 +250,7 @@ def test_who_is_behind_a_change_helps_to_certify_it() -> None:
     assert lone.all(MembersActive) == [MembersActive(change.members, 3)]
 
 
-def test_a_first_primary_that_comes_late_proposes_after_what_is_decided() -> None:
+def test_a_late_first_primary_proposes_after_the_decided_entries() -> None:
     lone = Lone(own_id=1)
     others = members(1, 2, 3, 4, 5)
     change, later = SnapshotMeta(0, 3, 3, others), SnapshotMeta(0, 8, 8, others)

@@ -44,7 +44,7 @@ OTHERS = [
 
 
 @pytest.mark.parametrize("said", [*GOLDEN, *OTHERS], ids=lambda said: type(said).__name__)
-def test_what_is_decoded_is_what_was_said(said: msgspec.Struct) -> None:
+def test_each_message_decodes_to_its_original(said: msgspec.Struct) -> None:
     union = m.PbftRecord if isinstance(said, get_args(m.PbftRecord)) else m.PbftMessage
     data = msgspec.msgpack.encode(said)
     assert msgspec.msgpack.decode(data, type=union) == said
@@ -56,6 +56,6 @@ def test_every_message_and_record_is_above() -> None:
     assert {type(said) for said in (*GOLDEN, *OTHERS)} == {*get_args(m.PbftMessage), *get_args(m.PbftRecord)}
 
 
-def test_statements_and_digests_are_what_they_were() -> None:
+def test_statements_and_digests_keep_their_bytes() -> None:
     assert statement(Kind.COMMIT, 3, 7, b"d").hex() == "70626674" + "03" + "00" * 7 + "03" + "00" * 7 + "07" + "64"
     assert digest_of(ENTRY).hex()[:16] == "00f9f963d6193d97"

@@ -71,7 +71,7 @@ def test_a_large_batch_has_more_time_before_others_get_it_and_suspect_the_primar
     assert lone.replica.suspects
 
 
-def test_everybody_is_asked_again_as_often_as_views_change() -> None:
+def test_a_waiting_batch_is_sent_to_all_members_once_for_each_view_change() -> None:
     """Otherwise, while primaries fail one after another, a waiting batch would be sent more and more often."""
     lone = Lone()
     lone.propose(1)
@@ -84,7 +84,7 @@ def test_everybody_is_asked_again_as_often_as_views_change() -> None:
     assert (1, 3, 4) in [each.to for each in lone.sends(Forward)]
 
 
-def test_whoever_is_asked_passes_it_on() -> None:
+def test_a_backup_forwards_a_batch_to_the_primary() -> None:
     """Otherwise, a node could have a primary replaced without ever sending it the batch."""
     lone = Lone()
     lone.receive(3, forward(batch(b"a")))
@@ -93,7 +93,7 @@ def test_whoever_is_asked_passes_it_on() -> None:
     assert not lone.sends(Forward)
 
 
-def test_each_primary_is_told_what_is_expected_of_it() -> None:
+def test_each_new_primary_gets_the_batches_that_are_expected_of_it() -> None:
     """Otherwise, a node that sends its batch to a single backup could have each new primary replaced."""
     lone = Lone(own_id=4)
     lone.receive(2, forward(batch(b"a", origin=2)))
@@ -101,7 +101,7 @@ def test_each_primary_is_told_what_is_expected_of_it() -> None:
     assert [each.to for each in lone.sends(Forward)] == [(3,)]
 
 
-def test_nobody_is_given_up_for_what_cannot_happen_any_more() -> None:
+def test_no_primary_is_suspected_for_a_batch_that_can_no_longer_be_executed() -> None:
     """The origin has restarted, and a later batch of it was executed first."""
     lone = Lone()
     lone.receive(3, forward(batch(b"before")))
@@ -116,7 +116,7 @@ def test_nobody_is_given_up_for_what_cannot_happen_any_more() -> None:
     assert lone.replica.executed == 1 and not lone.replica.suspects
 
 
-def test_nobody_waits_for_ever() -> None:
+def test_every_request_ends_after_a_timeout() -> None:
     lone = Lone()
     lone.propose(7)
     lone.do(Read((8,)))
@@ -137,7 +137,7 @@ def own(lone: Lone, index: int, number: int) -> Done:
     return lone.all(Done)[0]
 
 
-def test_callers_are_named_and_readers_may_read() -> None:
+def test_callers_are_matched_with_their_batches_and_reads_get_an_index() -> None:
     lone = Lone()
     lone.propose(1, 2)
     lone.do(Read((3,)), Read((4,)))
@@ -171,7 +171,7 @@ def test_no_more_than_a_window_of_batches_is_under_way() -> None:
 
 
 @pytest.mark.parametrize("most", [4, 5])
-def test_what_finds_no_room_is_refused(most: int) -> None:
+def test_a_batch_is_refused_if_the_queue_is_full(most: int) -> None:
     lone = Lone(max_uncommitted=most)
     lone.propose(1)
     lone.propose(2)
@@ -188,7 +188,7 @@ def test_no_node_fills_the_memory_of_others() -> None:
     assert len(primary.replica.role.taken) == len(backup.replica.expected_requests.forwards) == 2 * WINDOW
 
 
-def test_a_failed_disk_ends_every_question() -> None:
+def test_a_failed_disk_ends_all_pending_requests() -> None:
     lone = Lone()
     lone.propose(1)
     lone.do(SaveFailed("rot"))
@@ -198,7 +198,7 @@ def test_a_failed_disk_ends_every_question() -> None:
     assert lone.replica.deadline is None
 
 
-def test_a_new_primary_orders_what_waits() -> None:
+def test_a_new_primary_orders_the_waiting_batches() -> None:
     lone = Lone(own_id=1)
     lone.do()
     lone.save()

@@ -31,14 +31,14 @@ def prepared() -> Lone:
     return lone
 
 
-def test_it_accepts_nothing_else_in_a_view_in_which_it_accepted() -> None:
+def test_a_restarted_backup_accepts_no_other_proposal_in_the_same_view() -> None:
     """Trap 29."""
     again = prepared().restart()
     again.receive(1, pre_prepare(B))
     assert not again.sends(Prepare)
 
 
-def test_it_says_again_what_it_has_said_in_the_same_bytes() -> None:
+def test_a_restarted_replica_repeats_its_messages_with_the_same_bytes() -> None:
     before = prepared()
     again = before.restart()
     slot = again.replica.log.slot(1)
@@ -48,7 +48,7 @@ def test_it_says_again_what_it_has_said_in_the_same_bytes() -> None:
     assert again.said(Commit).digest == digest_of(A)
 
 
-def test_what_it_has_prepared_it_brings_to_the_next_view() -> None:
+def test_a_restarted_replica_brings_its_prepared_entries_to_the_next_view() -> None:
     again = prepared().restart()
     for node in (3, 4):
         again.receive(node, Report(0, True, 0, 0, suspects=True))
@@ -56,7 +56,7 @@ def test_what_it_has_prepared_it_brings_to_the_next_view() -> None:
     assert [each.digest for each in again.said(ViewChange).prepared] == [digest_of(A)]
 
 
-def test_what_is_decided_is_executed_again_from_where_the_state_is() -> None:
+def test_decided_entries_after_the_saved_state_are_executed_again() -> None:
     before = prepared()
     before.receive(3, commit(A, 3))
     before.receive(4, commit(A, 4))

@@ -31,7 +31,7 @@ def decided() -> Lone:
     return lone
 
 
-def test_everybody_reports_with_each_heartbeat() -> None:
+def test_each_member_reports_with_each_heartbeat() -> None:
     lone = decided()
     lone.wait(99)
     assert not lone.sends(Report)
@@ -40,7 +40,7 @@ def test_everybody_reports_with_each_heartbeat() -> None:
     assert send.to == (1, 3, 4) and send.message == Report(0, True, 0, 2)
 
 
-def test_who_is_behind_is_told_what_was_decided_and_believes_its_proof() -> None:
+def test_a_lagging_member_gets_the_decided_entries_and_accepts_their_proofs() -> None:
     """Trap 23."""
     lone = decided()
     lone.receive(4, Report(0, True, 0, 1))
@@ -54,7 +54,7 @@ def test_who_is_behind_is_told_what_was_decided_and_believes_its_proof() -> None
     assert other.sends(Report)[0].to == (2,), "n2 may have more entries"
 
 
-def test_who_may_still_be_checking_what_it_was_told_is_not_told_it_again() -> None:
+def test_entries_are_not_sent_again_while_a_member_may_still_verify_them() -> None:
     """Otherwise, a member would get all entries ten times a second from three others, and only verify them."""
     lone = decided()
     lone.receive(4, Report(0, True, 0, 0))
@@ -93,7 +93,7 @@ def test_a_large_proposal_is_repeated_less_often() -> None:
 
 
 @pytest.mark.parametrize(("own_id", "again"), [(1, {PrePrepare, Commit}), (2, {Prepare, Commit})])
-def test_who_is_stuck_hears_our_votes_again(own_id: int, again: set[type[Message]]) -> None:
+def test_a_stuck_member_gets_our_votes_again(own_id: int, again: set[type[Message]]) -> None:
     lone = Lone(own_id)
     lone.do()
     lone.save()
@@ -112,7 +112,7 @@ def test_who_is_stuck_hears_our_votes_again(own_id: int, again: set[type[Message
     assert {type(send.message) for send in lone.effects if hasattr(send, "message")} == again
 
 
-def test_entries_that_are_named_and_not_here_are_asked_for_and_given() -> None:
+def test_missing_entries_with_known_digests_are_requested_and_sent() -> None:
     lone, other = Lone(own_id=4), decided()
     for node in (1, 2, 3):
         lone.receive(node, commit(A, node))
@@ -122,7 +122,7 @@ def test_entries_that_are_named_and_not_here_are_asked_for_and_given() -> None:
     assert other.said(Entries).entries == (A,)
 
 
-def test_what_was_accepted_once_is_there_until_its_checkpoint_is_stable() -> None:
+def test_an_accepted_entry_stays_until_its_checkpoint_is_stable() -> None:
     """Our prepare may later prove the entry prepared, and the only other member that has it may be faulty."""
     lone = Lone(own_id=4)
     lone.receive(1, pre_prepare(A))
@@ -132,7 +132,7 @@ def test_what_was_accepted_once_is_there_until_its_checkpoint_is_stable() -> Non
     assert lone.said(Entries).entries == (A,)
 
 
-def test_who_hears_no_quorum_knows_no_leader() -> None:
+def test_a_member_that_hears_no_quorum_knows_no_leader() -> None:
     """Without a quorum, nothing can be committed in any view, so neither a primary nor a backup may report a leader."""
     for lone in (Lone(own_id=1), Lone(own_id=2)):
         lone.wait(1000)
@@ -145,14 +145,14 @@ def test_who_hears_no_quorum_knows_no_leader() -> None:
         assert lone.replica.status().leader == 1 and lone.all(RoleChanged)[-1].leader == 1
 
 
-def test_who_has_stood_still_knows_its_leader() -> None:
+def test_a_member_that_was_paused_still_knows_its_leader() -> None:
     lone = Lone()
     lone.now += 5000 * MILLISECOND
     lone.do(StoodStill(5000 * MILLISECOND))
     assert lone.replica.status().leader == 1 and not lone.all(RoleChanged)[1:]
 
 
-def test_who_has_left_its_view_alone_sends_callers_to_those_who_lead_on() -> None:
+def test_a_member_that_left_its_view_alone_refers_callers_to_the_remaining_members() -> None:
     lone = Lone()
     lone.receive(3, Report(0, True, 0, 0, suspects=True))
     lone.wait(1000)

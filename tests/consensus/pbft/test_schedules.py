@@ -124,5 +124,5 @@ def wretched(seed: int, nodes: int) -> Betrayed:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_liars_among_all_misfortunes(seed: int) -> None:
+def test_traitors_together_with_all_other_faults_break_no_invariant(seed: int) -> None:
     wretched(seed, nodes=4)

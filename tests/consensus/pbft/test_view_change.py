@@ -61,14 +61,16 @@ def give_up(lone: Lone) -> None:
         ([[prepared(A)], [prepared(C)], []], [A, C]),
     ],
 )
-def test_what_is_proposed_again(told: Sequence[Sequence[Prepared]], again: Sequence[object]) -> None:
+def test_a_new_view_proposes_the_prepared_entries_again(
+    told: Sequence[Sequence[Prepared]], again: Sequence[object]
+) -> None:
     """The set O of OSDI '99 §4.4, for view changes in any order."""
     changes = [view_change(2, node, *of) for node, of in enumerate(told, 1)]
     for order in (changes, changes[::-1]):
         assert reproposals(order)[1] == tuple(digest_of(each) for each in again)  # type: ignore[arg-type]
 
 
-def test_the_latest_stable_checkpoint_settles_what_is_before_it() -> None:
+def test_the_latest_stable_checkpoint_settles_all_entries_before_it() -> None:
     """Trap 15: the checkpoint is the latest of all view changes, not only of those with prepared entries."""
     proof = stable(SnapshotMeta(0, 4, 4, FOUR))
     found = reproposals([view_change(1, 1, prepared(A)), view_change(1, 3, after=proof), view_change(1, 4)])
@@ -103,7 +105,7 @@ def test_a_primary_that_lives_and_does_not_order_is_given_up() -> None:
     assert isinstance(lone.replica.role, Changing)
 
 
-def test_f_plus_1_who_want_to_go_further_are_followed_to_the_lowest_of_their_views() -> None:
+def test_a_replica_follows_f_plus_1_members_to_the_lowest_of_their_later_views() -> None:
     lone = Lone()
     lone.receive(3, view_change(5, 3))
     assert lone.replica.view == 0, "one member may be faulty"
@@ -111,7 +113,7 @@ def test_f_plus_1_who_want_to_go_further_are_followed_to_the_lowest_of_their_vie
     assert lone.replica.view == 3 and lone.said(ViewChange).view == 3
 
 
-def test_who_is_further_without_the_proofs_of_it_counts_among_the_f_plus_1() -> None:
+def test_a_member_in_a_later_view_without_proofs_counts_among_the_f_plus_1() -> None:
     """After a crash, a member may have no new-view message to send, so nobody else could ever join its view."""
     lone = Lone()
     lone.receive(4, view_change(3, 4))
@@ -142,7 +144,7 @@ def test_a_new_primary_opens_its_view_once_a_quorum_asks_for_it() -> None:
     assert isinstance(lone.replica.role, Primary) and lone.replica.role.next == 3
 
 
-def test_who_takes_part_in_a_view_has_asked_for_it() -> None:
+def test_a_member_that_takes_part_in_a_view_counts_as_requesting_it() -> None:
     """After a restart, a member can't resend its view change or the new-view message. The others must still go on."""
     lone = Lone(own_id=4)
     give_up(lone)
@@ -164,7 +166,7 @@ def test_a_new_view_that_does_not_follow_from_its_view_changes_is_refused(digest
     assert lone.replica.view == 2 and isinstance(lone.replica.role, Backup)
 
 
-def test_who_proposes_something_else_than_its_new_view_names_is_convicted_and_gets_one_vote() -> None:
+def test_a_primary_that_contradicts_its_new_view_is_convicted_and_gets_one_vote() -> None:
     """The other proposal came early. The checkpoint in the new-view message moves the window, and admits it."""
     old, other = entry(5, b"old"), entry(5, b"other", view=2)
     lone = Lone(own_id=4)
@@ -179,7 +181,7 @@ def test_who_proposes_something_else_than_its_new_view_names_is_convicted_and_ge
     assert [evidence.culprit for evidence in lone.all(Evidence)] == [3]
 
 
-def test_what_is_proposed_again_is_prepared_once_it_is_here() -> None:
+def test_an_entry_that_is_proposed_again_is_prepared_once_it_arrives() -> None:
     """Trap 22. The replica doesn't check its time and origin again: a quorum has checked them. (Trap 21)"""
     lone = Lone(own_id=4)
     lone.receive(3, new_view(2, 3, digest_of(A), of=[prepared(A)]))
@@ -188,7 +190,7 @@ def test_what_is_proposed_again_is_prepared_once_it_is_here() -> None:
     assert lone.said(Prepare).view == 2
 
 
-def test_time_goes_on_from_what_was_executed() -> None:
+def test_the_cluster_time_continues_from_the_executed_entries() -> None:
     """A former primary may have advanced the cluster time alone. With that time, leases would end too early."""
     lone = Lone(own_id=2)
     lone.receive(1, pre_prepare(Entry(1, 0, 10**9, EntryKind.REQUESTS, (batch(b"a", number=1),))))
@@ -199,7 +201,7 @@ def test_time_goes_on_from_what_was_executed() -> None:
     assert isinstance(lone.replica.role, Primary) and lone.replica.role.clock == 0
 
 
-def test_what_a_state_brought_before_it_was_stable_can_be_proposed_again() -> None:
+def test_entries_from_a_state_that_was_not_stable_yet_can_be_proposed_again() -> None:
     """The replica has nothing left of its log but the hard state."""
     lone = Lone(own_id=4, applied=SnapshotMeta(0, 9, 9, FOUR), records=Lone(own_id=4).replica.hard_state())
     lone.receive(3, new_view(2, 3, digest_of(A), of=[prepared(A)]))
@@ -230,7 +232,7 @@ def test_a_view_that_begins_and_executes_nothing_in_time_has_failed_too() -> Non
     assert isinstance(lone.replica.role, Changing) and lone.replica.view_timeout == 2 * timeout
 
 
-def test_who_is_cut_off_alone_keeps_its_view() -> None:
+def test_an_isolated_member_keeps_its_view() -> None:
     """An isolated replica could not return to its view, and one more crash would cost the others a view change."""
     lone = Lone()
     for _ in range(10):
@@ -243,7 +245,7 @@ def test_who_is_cut_off_alone_keeps_its_view() -> None:
     assert lone.sends(Prepare)
 
 
-def test_whoever_left_because_of_what_we_said_is_not_left_alone() -> None:
+def test_a_replica_follows_a_member_that_left_the_view_because_of_its_report() -> None:
     """Members of a new cluster start one after another. Alone in its view, a member would never know a leader."""
     lone = Lone()
     lone.wait(1000)
@@ -253,7 +255,7 @@ def test_whoever_left_because_of_what_we_said_is_not_left_alone() -> None:
     assert lone.replica.view == 1
 
 
-def test_who_waits_for_a_view_does_not_suspect_its_primary() -> None:
+def test_a_member_that_waits_for_a_view_does_not_suspect_its_primary() -> None:
     """The replica suspected the previous primary. If it reported that now, others would leave a working view."""
     lone = Lone(own_id=4)
     give_up(lone)
@@ -261,7 +263,7 @@ def test_who_waits_for_a_view_does_not_suspect_its_primary() -> None:
     assert lone.said(Report) == Report(1, False, 0, 0, suspects=False)
 
 
-def test_who_has_left_the_view_counts_as_one_who_suspects_its_primary() -> None:
+def test_a_member_that_has_left_the_view_counts_as_suspecting_its_primary() -> None:
     """With one of four members faulty and one in another view, the primary commits nothing, but suspects nobody."""
     lone = Lone(own_id=3)
     lone.receive(1, Report(2, False, 0, 0))
@@ -269,7 +271,7 @@ def test_who_has_left_the_view_counts_as_one_who_suspects_its_primary() -> None:
     assert lone.replica.view == 1
 
 
-def test_a_primary_that_restarts_does_not_lead_on() -> None:
+def test_a_restarted_primary_does_not_continue_to_lead() -> None:
     """The primary may have sent proposals that were not yet durable."""
     lone = Lone(own_id=1)
     assert isinstance(lone.replica.role, Primary)
@@ -293,7 +295,7 @@ def test_a_view_change_is_sent_again_as_it_was() -> None:
     assert again.said(ViewChange) == asked
 
 
-def test_whoever_missed_the_new_view_gets_it() -> None:
+def test_a_member_that_missed_the_new_view_gets_it() -> None:
     lone = Lone(own_id=4)
     opening = new_view(2, 3)
     lone.receive(3, opening)

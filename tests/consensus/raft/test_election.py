@@ -141,7 +141,7 @@ def test_a_leader_heard_by_a_quorum_stays() -> None:
     assert lone.replica.status().role == "leader"
 
 
-def test_a_leader_that_stood_still_gives_its_followers_more_time_for_the_same_work() -> None:
+def test_a_leader_that_was_paused_gives_its_followers_more_time_for_the_same_work() -> None:
     lone = Lone().lead()
     timeout = lone.settings.election_timeout
     lone.do(StoodStill(2 * timeout), later=2 * timeout)
@@ -151,7 +151,7 @@ def test_a_leader_that_stood_still_gives_its_followers_more_time_for_the_same_wo
     assert lone.replica.status().role == "follower"
 
 
-def test_a_follower_that_stands_still_again_and_again_campaigns_all_the_same() -> None:
+def test_a_follower_that_is_paused_repeatedly_still_campaigns() -> None:
     """Its leader may be dead."""
     lone = Lone().follow(1)
     timeout = lone.settings.election_timeout
@@ -163,7 +163,7 @@ def test_a_follower_that_stands_still_again_and_again_campaigns_all_the_same() -
     assert 5 < lasted < 30
 
 
-def test_a_leader_that_stands_still_again_and_again_steps_down_without_a_quorum() -> None:
+def test_a_leader_that_is_paused_repeatedly_steps_down_without_a_quorum() -> None:
     lone = Lone().lead()
     timeout = lone.settings.election_timeout
     lasted = 0

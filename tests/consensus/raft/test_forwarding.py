@@ -29,7 +29,7 @@ def test_a_follower_forwards_a_turn_in_one_message() -> None:
     assert [request.payload for request in unpack(lone.said(Forward).requests)] == [b"a", b"b", b"c"]
 
 
-def test_its_tokens_are_named_when_the_batch_commits_here() -> None:
+def test_a_forwarded_batch_is_matched_with_its_tokens_when_it_commits() -> None:
     lone = following()
     lone.propose(1, 2)
     forward = lone.said(Forward)
@@ -39,7 +39,7 @@ def test_its_tokens_are_named_when_the_batch_commits_here() -> None:
     assert lone.all(Commit)[0].named == (Named(1, 1, (1, 2)),)
 
 
-def test_a_batch_of_an_earlier_life_names_nobody() -> None:
+def test_a_batch_from_before_a_restart_matches_no_caller() -> None:
     lone = following()
     lone.propose(1)
     forward = lone.said(Forward)
@@ -50,7 +50,7 @@ def test_a_batch_of_an_earlier_life_names_nobody() -> None:
 
 
 @pytest.mark.parametrize("what", ["another leader", "a higher term", "a broken link", "a new link", "time"])
-def test_what_was_forwarded_is_lost_with_the_leader_and_named_no_more(what: str) -> None:
+def test_forwarded_batches_are_lost_with_the_leader_and_never_matched_later(what: str) -> None:
     lone = following()
     lone.propose(1)
     forward = lone.said(Forward)
@@ -98,7 +98,7 @@ def test_a_deposed_leader_loses_its_callers() -> None:
     assert lone.all(Lost) == [Lost((1,))]
 
 
-def test_a_forward_is_taken_in_once_and_only_in_its_term() -> None:
+def test_a_forward_is_accepted_once_and_only_in_its_term() -> None:
     lone = Lone().lead()
     lone.receive(2, Forward(1, 5, 1, pack((Request(b"x"),))))
     assert lone.replica.log.last.index == 2
@@ -110,7 +110,7 @@ def test_a_forward_is_taken_in_once_and_only_in_its_term() -> None:
     assert not lone.replica.role.batches.batches and not lone.sends(ForwardRefused)  # type: ignore[union-attr]
 
 
-def test_a_deposed_leader_refuses_only_what_it_never_took_in() -> None:
+def test_a_deposed_leader_refuses_only_batches_that_it_never_accepted() -> None:
     lone = Lone().lead()
     lone.receive(2, Forward(1, 5, 1, b""))
     lone.receive(3, Append(2, ORIGIN, (), 0, 0))

@@ -142,7 +142,7 @@ def test_a_more_up_to_date_log_without_a_committed_entry_is_noticed() -> None:
             observer.observe(named(4, following(1, 3, 3)))
 
 
-def test_what_is_executed_before_it_is_saved_is_noticed() -> None:
+def test_the_execution_of_an_unsaved_entry_is_noticed() -> None:
     observer, replica = invariants.CommittedIsDurable(committed()), following(1, 1, commit=2)
     observer.observe(replica)
     replica.saved = 1
@@ -150,7 +150,7 @@ def test_what_is_executed_before_it_is_saved_is_noticed() -> None:
         observer.observe(replica)
 
 
-def test_what_a_next_life_no_longer_has_is_noticed() -> None:
+def test_the_loss_of_entries_in_a_restart_is_noticed() -> None:
     before = following(1, 1, commit=2)
     observer = invariants.CommittedIsDurable(committed(before))
     observer.observe(before)
@@ -211,7 +211,7 @@ def test_memory_that_grows_is_noticed() -> None:
         observer.observe(lone.replica)
 
 
-def test_all_of_them_run_together() -> None:
+def test_all_invariants_run_together() -> None:
     kinds = {kind for kind in vars(invariants).values() if hasattr(kind, "observe")}
     kinds -= {invariants.Invariant, invariants.Invariants}
     assert {type(invariant) for invariant in invariants.Invariants().all} == kinds

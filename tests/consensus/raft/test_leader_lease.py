@@ -91,7 +91,7 @@ def test_the_lease_counts_from_when_the_entry_was_proposed() -> None:
     assert not reads(lone, later=1)
 
 
-def test_only_what_is_committed_makes_a_lease() -> None:
+def test_only_a_committed_entry_makes_a_lease() -> None:
     lone = leading()
     lone.do(later=LEASE)
     lone.propose(1)
@@ -105,7 +105,7 @@ def test_followers_are_answered_at_once() -> None:
     assert lone.said(ReadAnswer) == ReadAnswer(1, 77, 4, 1)
 
 
-def test_a_lease_answers_those_who_wait_for_a_round_too() -> None:
+def test_a_lease_also_answers_reads_that_wait_for_a_round() -> None:
     lone = leading()
     lone.do(later=LEASE)
     assert not reads(lone), "a round and a no-op are in progress"
@@ -126,7 +126,7 @@ def test_readers_late_in_a_lease_renew_it_by_a_noop() -> None:
     assert lone.replica.log.last.index == 2, "a no-op is already proposed"
 
 
-def test_where_nobody_reads_nothing_is_appended() -> None:
+def test_no_entry_is_appended_without_reads() -> None:
     lone = leading()
     end = lone.now + 20 * LEASE
     while lone.now < end:
@@ -217,7 +217,7 @@ def test_a_lease_is_outlasted_by_the_slowest_clock() -> None:
 # Leadership transfer.
 
 
-def test_a_leader_that_has_called_its_heir_asks_a_quorum_again() -> None:
+def test_a_leader_that_has_told_the_target_to_campaign_asks_a_quorum_again() -> None:
     lone = leading()
     assert reads(lone)
     lone.do(TransferLeadership(7, 2))
@@ -226,7 +226,7 @@ def test_a_leader_that_has_called_its_heir_asks_a_quorum_again() -> None:
     assert lone.replica.log.last.index == 1, "it appends no entry to renew the lease"
 
 
-def test_after_an_abandoned_handover_new_entries_make_a_lease() -> None:
+def test_after_an_abandoned_transfer_new_entries_make_a_lease() -> None:
     lone = leading()
     lone.do(TransferLeadership(7, 2))
     lone.acknowledge(2, 3)
@@ -256,7 +256,7 @@ def called(last: Position) -> Leader:
     return role
 
 
-def test_an_heir_need_not_wait_for_a_lease_that_was_given_up() -> None:
+def test_the_target_of_a_transfer_need_not_wait_for_a_released_lease() -> None:
     assert called(Position(1, 3)).commit_allowed_at == 0
     assert called(Position(1, 2)).commit_allowed_at == 11 * SECOND, "the leader appended entry 3 after TimeoutNow"
     assert called(ORIGIN).commit_allowed_at == 11 * SECOND

@@ -33,7 +33,7 @@ def handing_over(to: int = 2) -> Lone:
     return lone
 
 
-def test_only_a_leader_hands_over_and_only_to_another_voter() -> None:
+def test_only_a_leader_transfers_leadership_and_only_to_another_voter() -> None:
     lone = Lone(members=Members((1, 2, 3), learners=(4,)))
     lone.receive(2, Append(1, ORIGIN, (), 0, 0))
     lone.do(TransferLeadership(1, 3))
@@ -44,7 +44,7 @@ def test_only_a_leader_hands_over_and_only_to_another_voter() -> None:
     assert lone.all(Done) == [Done((3,))], "n1 leads already"
 
 
-def test_the_heir_is_told_once_it_has_all_and_all_is_committed() -> None:
+def test_the_target_is_told_to_campaign_once_it_has_all_entries_and_they_are_committed() -> None:
     lone = Lone().lead()
     lone.propose(1)
     lone.do(TransferLeadership(7, 2))
@@ -56,7 +56,7 @@ def test_the_heir_is_told_once_it_has_all_and_all_is_committed() -> None:
     assert lone.sends(TimeoutNow)[0].to == (2,)
 
 
-def test_what_was_gathered_goes_first() -> None:
+def test_waiting_requests_are_appended_before_the_transfer() -> None:
     lone = Lone().lead()
     lone.propose(1)
     lone.propose(2)
@@ -65,7 +65,7 @@ def test_what_was_gathered_goes_first() -> None:
     assert lone.replica.log.last.index == 3
 
 
-def test_no_request_is_taken_in_during_it_and_the_own_ones_wait() -> None:
+def test_a_transfer_accepts_no_request_and_the_leaders_own_requests_wait() -> None:
     lone = handing_over()
     lone.propose(1)
     assert lone.replica.log.last.index == 1 and len(lone.replica.pending.held) == 1
@@ -80,7 +80,7 @@ def test_no_request_is_taken_in_during_it_and_the_own_ones_wait() -> None:
     assert lone.said(Forward).term == 2, "its own requests go to the new leader"
 
 
-def test_it_is_abandoned_after_an_election_timeout() -> None:
+def test_a_transfer_is_abandoned_after_an_election_timeout() -> None:
     lone = handing_over()
     lone.propose(1)
     told = 0
@@ -94,7 +94,7 @@ def test_it_is_abandoned_after_an_election_timeout() -> None:
 
 
 @pytest.mark.parametrize(("told", "end"), [(True, Lost((7,))), (False, Rejected((7,), Why.BEHIND, 1))])
-def test_who_asked_learns_whether_it_may_yet_happen(told: bool, end: Lost | Rejected) -> None:
+def test_an_abandoned_transfer_tells_its_caller_if_it_may_still_happen(told: bool, end: Lost | Rejected) -> None:
     lone = Lone().lead()
     if not told:
         lone.propose(1)
@@ -107,13 +107,13 @@ def test_who_asked_learns_whether_it_may_yet_happen(told: bool, end: Lost | Reje
     assert ends == [end]
 
 
-def test_another_heir_is_not_the_one_asked_for() -> None:
+def test_a_transfer_fails_if_another_member_becomes_leader() -> None:
     lone = handing_over()
     lone.receive(3, Append(4, Position(1, 1), (), 0, 0))
     assert lone.all(Lost) == [Lost((7,))] and lone.replica.transfer is None
 
 
-def test_a_failed_disk_ends_it() -> None:
+def test_a_failed_disk_ends_a_transfer() -> None:
     lone = handing_over()
     lone.do(SaveFailed("no space"))
     assert lone.all(Lost) == [Lost((7,))]
@@ -121,7 +121,7 @@ def test_a_failed_disk_ends_it() -> None:
     assert lone.all(Rejected) == [Rejected((8,), Why.FINISHED)]
 
 
-def test_the_heir_campaigns_at_once_and_its_voters_forget_the_leader() -> None:
+def test_the_target_campaigns_at_once_and_its_voters_forget_the_leader() -> None:
     heir = Lone().follow(1, commit=1)
     heir.receive(2, TimeoutNow(1))
     assert heir.said(RequestVote) == RequestVote(2, Position(1, 1), handed_over=True)
@@ -133,13 +133,13 @@ def test_the_heir_campaigns_at_once_and_its_voters_forget_the_leader() -> None:
 
 
 @pytest.mark.parametrize(("sender", "term"), [(3, 1), (2, 0)])
-def test_nobody_else_can_make_it_campaign(sender: int, term: int) -> None:
+def test_only_the_leader_can_make_a_member_campaign(sender: int, term: int) -> None:
     lone = Lone().follow(1, commit=1)
     lone.receive(sender, TimeoutNow(term))
     assert lone.all(Discarded) == [Discarded(sender, "told to campaign by one who does not lead")]
 
 
-def test_a_learner_is_no_heir() -> None:
+def test_a_learner_cannot_be_the_target() -> None:
     lone = Lone(members=Members((2, 3), learners=(1,))).follow(1, commit=1)
     lone.receive(2, TimeoutNow(1))
     assert lone.replica.status().role == "follower"
@@ -151,7 +151,7 @@ def test_a_doubled_call_makes_one_campaign() -> None:
     assert lone.replica.term == 2
 
 
-def test_what_a_leader_handing_over_refused_is_given_to_the_next() -> None:
+def test_requests_refused_during_a_transfer_go_to_the_next_leader() -> None:
     lone = Lone().follow(1, commit=1)
     lone.propose(5)
     first = lone.said(Forward)
@@ -197,7 +197,7 @@ def claimed(**settings: int) -> Lone:
     return lone
 
 
-def test_a_leader_hands_over_to_who_comes_first() -> None:
+def test_a_leader_transfers_to_a_member_with_higher_priority() -> None:
     lone = Lone(priority=6).lead()
     lone.receive(2, PriorityClaim(1, 5), PriorityClaim(1, 6))
     assert len(lone.all(Discarded)) == 2 and not lone.sends(TimeoutNow)
@@ -205,7 +205,7 @@ def test_a_leader_hands_over_to_who_comes_first() -> None:
     assert [send.to for send in lone.sends(TimeoutNow)] == [(3,)]
 
 
-def test_it_hands_over_only_to_a_voter_that_is_there_and_has_all_that_is_committed() -> None:
+def test_a_priority_counts_only_for_a_reachable_voter_with_all_committed_entries() -> None:
     lone = Lone(members=Members((1, 2, 3), learners=(4,))).lead()
     lone.receive(4, PriorityClaim(1, 9))
     assert lone.replica.transfer is None, "a learner can't lead"
@@ -224,7 +224,7 @@ def test_it_hands_over_only_to_a_voter_that_is_there_and_has_all_that_is_committ
     assert lone.replica.transfer is None, "n3 has been silent"
 
 
-def test_it_does_not_try_again_soon() -> None:
+def test_a_failed_transfer_by_priority_is_not_repeated_soon() -> None:
     lone = claimed()
     began, tries = lone.now, 0
     assert lone.sends(TimeoutNow) or lone.replica.transfer is not None

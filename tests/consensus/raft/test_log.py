@@ -56,7 +56,7 @@ def large(index: int, epoch: int, size: int) -> Entry:
     return Entry(index, epoch, index * 10, Kind.REQUESTS, (Batch(1, 1, index, bytes(size)),))
 
 
-def test_the_oldest_entries_are_shed_when_memory_holds_too_much() -> None:
+def test_the_oldest_entries_are_evicted_when_memory_holds_too_much() -> None:
     log = Log(entries=[large(index, 1, 1000) for index in range(1, 11)])
     log.evict(10, most=10 * (1000 + ENTRY_OVERHEAD_BYTES))
     assert log.evicted == log.base, "the log is within its limit"
@@ -69,7 +69,7 @@ def test_the_oldest_entries_are_shed_when_memory_holds_too_much() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_is_shed_it_answers_as_one_that_holds_all(seed: int) -> None:
+def test_a_log_with_evicted_entries_answers_like_a_complete_one(seed: int) -> None:
     dice = Random(seed)
     few, whole, most_shed = Log(), Log(), 0
     for _ in range(150):

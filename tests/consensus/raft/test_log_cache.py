@@ -47,12 +47,12 @@ def test_memory_is_bounded_however_late_the_state_becomes_durable() -> None:
     assert log.position_at(3) == (1, 3)
 
 
-def test_what_is_not_decided_stays_in_memory() -> None:
+def test_undecided_entries_stay_in_memory() -> None:
     lone = Lone(max_held=1).follow(*[1] * 30, commit=10)
     assert lone.replica.log.evicted == (1, 10)
 
 
-def test_what_a_follower_lacks_is_loaded_and_sent() -> None:
+def test_entries_that_a_follower_lacks_are_loaded_and_sent() -> None:
     lone, log = lagging()
     load = asks_for_the_second(lone)
     assert (load.first, load.last) == (2, lone.replica.log.evicted.index) and not to_n3(lone)
@@ -78,7 +78,7 @@ def test_more_is_loaded_than_fits_into_one_message() -> None:
     assert [load.first for load in lone.all(Load)] == [3]
 
 
-def test_followers_that_lack_the_same_share_what_is_loaded() -> None:
+def test_followers_that_lack_the_same_entries_share_one_load() -> None:
     lone, log = lagging()
     lone.replica.role.progress[2] = Progress(next=2, last_contact=lone.now)  # type: ignore[union-attr]
     load = asks_for_the_second(lone)
@@ -86,7 +86,7 @@ def test_followers_that_lack_the_same_share_what_is_loaded() -> None:
     assert [send.to for send in lone.sends(Append)] == [(2, 3)]
 
 
-def test_what_came_too_late_is_dropped() -> None:
+def test_a_load_that_ends_too_late_is_dropped() -> None:
     lone, log = lagging()
     load = asks_for_the_second(lone)
     lone.receive(3, Appended(1, True, COMMITTED, 0))
@@ -101,7 +101,7 @@ def test_what_came_too_late_is_dropped() -> None:
     assert not lone.effects
 
 
-def test_what_was_compacted_meanwhile_comes_as_a_snapshot() -> None:
+def test_entries_that_were_compacted_during_a_load_are_sent_as_a_snapshot() -> None:
     lone, _ = lagging(tail=2, compact_every=1)
     load = asks_for_the_second(lone)
     lone.do(Applied(COMMITTED, COMMITTED))
@@ -120,7 +120,7 @@ def restarted(count: int = 30) -> Lone:
     return lone
 
 
-def test_what_is_executed_again_after_a_restart_is_loaded_piece_by_piece() -> None:
+def test_entries_to_execute_after_a_restart_are_loaded_piece_by_piece() -> None:
     lone = restarted()
     lone.receive(2, Append(2, Position(1, 30), (), 30, 0))
     (load,) = lone.all(Load)
@@ -133,7 +133,7 @@ def test_what_is_executed_again_after_a_restart_is_loaded_piece_by_piece() -> No
     assert [entry.index for commit in lone.all(Commit) for entry in commit.entries] == list(range(11, 31))
 
 
-def test_a_log_that_was_shed_can_be_cut() -> None:
+def test_a_log_with_evicted_entries_can_be_truncated() -> None:
     lone = restarted()
     lone.receive(2, Append(2, Position(1, 5), (Entry(6, 2, 77),), 6, 0))
     log = lone.replica.log
@@ -142,13 +142,13 @@ def test_a_log_that_was_shed_can_be_cut() -> None:
     assert (load.first, load.last) == (1, 5)
 
 
-def test_a_configuration_in_what_was_shed_counts() -> None:
+def test_a_configuration_in_an_evicted_entry_counts() -> None:
     past = [HardState(1, None), *(Logged(entry) for entry in entries(*[1] * 30))]
     members = Lone([*past[:3], Logged(Entry(3, 1, 3, members=THREE)), *past[4:]], max_held=1).replica.configurations
     assert members[-1] == (3, THREE)
 
 
-def test_what_is_loaded_for_a_state_that_was_replaced_is_dropped() -> None:
+def test_entries_loaded_for_a_replaced_state_are_dropped() -> None:
     lone = restarted()
     lone.receive(2, Append(2, Position(1, 30), (), 30, 0))
     (load,) = lone.all(Load)

@@ -78,7 +78,7 @@ def test_nothing_is_decided_while_a_snapshot_is_being_installed() -> None:
     assert [entry.index for entry in lone.all(Commit)[0].entries] == [11]
 
 
-def test_a_log_that_holds_the_snapshots_last_entry_keeps_what_follows() -> None:
+def test_a_log_that_holds_the_snapshots_last_entry_keeps_the_later_entries() -> None:
     meta = SnapshotMeta(1, 3, 0, THREE)
     lone = offered(Lone(logged(3, 1, 1, 1, 2)), meta)
     lone.do(SnapshotFetched(meta, True))
@@ -100,7 +100,7 @@ def test_saves_of_the_log_before_count_for_nothing_after_the_installation() -> N
     assert lone.replica.saved == 11
 
 
-def test_what_the_log_has_overtaken_is_not_installed() -> None:
+def test_a_snapshot_that_the_log_has_overtaken_is_not_installed() -> None:
     meta = SnapshotMeta(1, 2, 0, THREE)
     lone = offered(Lone(), meta, term=1)
     lone.receive(2, Append(1, ORIGIN, entries(1, 1, 1), 3, 0))

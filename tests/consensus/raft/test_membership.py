@@ -52,7 +52,7 @@ def test_a_configuration_counts_before_it_is_committed_and_goes_with_its_entry()
     assert not lone.replica.quorum({1, 4, 5})
 
 
-def test_nobody_turns_away_from_a_member_before_its_removal_is_committed() -> None:
+def test_a_removed_member_is_heard_until_its_removal_is_committed() -> None:
     """If the removal is rolled back, the removed member may become leader, and the others must hear from it."""
     lone = Lone()
     two = Members((1, 2))
@@ -70,7 +70,7 @@ def test_a_restart_finds_the_configuration_in_the_log() -> None:
     assert replica.status().members == FIVE and replica.peers == {2, 3, 4, 5}
 
 
-def test_a_stranger_is_heard_for_we_may_be_new() -> None:
+def test_an_unknown_sender_is_heard_because_it_may_be_a_new_member() -> None:
     """A new member, or a voter that lags, may not know yet that the sender is a member."""
     lone = Lone(members=Members(()))
     assert lone.replica.deadline is None, "a replica without a configuration never campaigns"
@@ -246,7 +246,7 @@ def test_a_learner_that_is_not_in_sync_is_not_promoted_by_command() -> None:
     assert members_appended(lone) == [Members((1, 2, 3, 4))]
 
 
-def test_who_was_removed_waits_for_nobody() -> None:
+def test_a_removed_member_refuses_requests_at_once() -> None:
     """No member would answer a removed replica, so it refuses waiting and later requests at once."""
     lone = Lone(members=THREE)
     lone.do(Read((5,)), Propose(((6, Request(b"x")),)))
@@ -319,7 +319,7 @@ def test_a_change_is_refused_unless_it_begins_with_the_members_there_are() -> No
     "wrong",
     [Members(()), Members((), (1,)), Members((1, 2), (2,)), Members((1, 1)), Members((0,)), Members((1,), (), (2,))],
 )
-def test_what_is_no_configuration_is_refused(wrong: Members) -> None:
+def test_an_invalid_configuration_is_refused(wrong: Members) -> None:
     lone = Lone().lead()
     lone.do(ChangeMembers(7, wrong))
     assert lone.all(Rejected) == [Rejected((7,), Why.NO_CONFIGURATION, 1)]
@@ -331,7 +331,7 @@ def test_the_same_configuration_again_is_done() -> None:
     assert lone.all(Done) == [Done((7,))] and not members_appended(lone)
 
 
-def test_a_removed_leader_hands_over_and_steps_down() -> None:
+def test_a_removed_leader_transfers_leadership_and_steps_down() -> None:
     lone = Lone().lead()
     lone.do(ChangeMembers(7, Members((2, 3))))
     committed(lone, 2)
@@ -345,7 +345,7 @@ def test_a_removed_leader_hands_over_and_steps_down() -> None:
     assert lone.now - since == lone.settings.election_timeout and lone.replica.campaign_at is None
 
 
-def test_a_leader_that_loses_its_term_cannot_tell_what_becomes_of_a_change() -> None:
+def test_a_leader_that_loses_its_term_reports_an_unknown_outcome_of_a_change() -> None:
     lone = Lone().lead()
     lone.do(ChangeMembers(7, Members((1, 2))))
     lone.receive(2, Vote(5, False))
@@ -381,7 +381,7 @@ def test_the_leader_answers_whoever_asked() -> None:
     assert lone.sends(MembersChanged)[0].to == (2,) and lone.said(MembersChanged).number == 1
 
 
-def test_a_wish_that_nobody_answers_is_lost() -> None:
+def test_an_unanswered_membership_change_is_reported_as_lost() -> None:
     lone = Lone().follow(1, commit=1)
     lone.do(ChangeMembers(7, FIVE))
     for _ in range(60):

@@ -38,14 +38,14 @@ GOLDEN: list[tuple[Message | Record, str]] = [
 
 
 @pytest.mark.parametrize(("value", "golden"), GOLDEN, ids=lambda value: type(value).__name__)
-def test_bytes_are_what_they_were(value: Message | Record, golden: str) -> None:
+def test_messages_and_records_keep_their_bytes(value: Message | Record, golden: str) -> None:
     data = msgspec.msgpack.encode(value)
     assert data.hex() == golden.replace(" ", "")
     kind = RAFT.message if isinstance(value, Message) else RAFT.record
     assert msgspec.msgpack.decode(data, type=kind) == value
 
 
-def test_what_was_written_before_there_were_leases_is_read_as_without() -> None:
+def test_records_from_before_leases_are_read_without_a_lease() -> None:
     for old, value in (
         ("960504920306 90 05 02", messages.Append(4, Position(3, 6), (), 5, 2)),
         ("920c04", messages.TimeoutNow(4)),

@@ -59,7 +59,7 @@ def test_committed_entries_are_applied_in_order_once() -> None:
     assert replica.engine.status().applied == 5
 
 
-def test_nobody_forgets_its_term() -> None:
+def test_a_restart_keeps_the_term_the_vote_and_the_log() -> None:
     """A server restarts with its saved currentTerm, votedFor and log. (Figure 2, persistent state)"""
     replica = Replica((1, 1, 2), term=4, voted_for=3)
     assert (replica.role, replica.term, replica.voted_for) == ("follower", 4, 3)
@@ -144,7 +144,7 @@ def test_term_and_vote_are_saved_together() -> None:
     assert HardState(4, 2) in replica.saving[-1].records
 
 
-def test_a_granted_vote_renews_patience() -> None:
+def test_a_granted_vote_resets_the_election_timer() -> None:
     """A follower campaigns if it neither heard the leader nor granted a vote for a timeout. (Figure 2, Followers)"""
     replica = Replica(term=3)
     before = replica.engine.deadline
@@ -155,7 +155,7 @@ def test_a_granted_vote_renews_patience() -> None:
     assert replica.engine.deadline >= before + 500_000_000
 
 
-def test_who_hears_a_leader_ignores_candidates() -> None:
+def test_a_follower_with_a_live_leader_ignores_candidates() -> None:
     """Within the minimum election timeout after hearing a leader, a server neither updates its term nor votes.
 
     (Thesis §4.2.3; paper §6)
@@ -203,14 +203,14 @@ def test_a_pre_vote_is_granted_as_a_vote_would_be(mine: Sequence[int], ask: AskP
     assert answer == PreVote(ask.term if granted else 3, granted)
 
 
-def test_a_pre_vote_is_refused_by_who_hears_a_leader() -> None:
+def test_a_follower_with_a_live_leader_refuses_a_pre_vote() -> None:
     """A server grants none until a baseline election timeout has passed without a leader. (Thesis §9.6)"""
     replica = Replica(term=3)
     replica.hear(2, Append(3, ORIGIN, (), 0, 0))
     assert PreVote(4, True) not in replica.hear(3, AskPreVote(4, ORIGIN))
 
 
-def test_who_gets_no_pre_votes_raises_no_term() -> None:
+def test_a_member_without_pre_votes_does_not_raise_its_term() -> None:
     """A server increments its term only once a majority would vote for it. (Thesis §9.6)"""
     replica = Replica(term=3)
     asked = replica.wake()
@@ -284,7 +284,7 @@ def test_votes_that_come_late_change_nothing() -> None:
     assert (replica.role, replica.term) == ("follower", 5)
 
 
-def test_its_own_vote_counts_once_it_is_saved() -> None:
+def test_a_candidates_own_vote_counts_once_it_is_saved() -> None:
     """A candidate's vote for itself must be as durable as a vote for another. (Figure 2, persistent state)"""
     replica = Replica((1,), term=3)
     replica.wake()

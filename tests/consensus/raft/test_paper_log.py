@@ -28,7 +28,7 @@ def test_an_append_of_an_old_term_is_refused() -> None:
     assert (replica.terms, replica.commit) == ([1], 0)
 
 
-def test_an_old_leader_renews_nobodys_patience() -> None:
+def test_an_old_leader_resets_no_election_timer() -> None:
     """Only an AppendEntries of the current leader resets the election timer. (Figure 2, Followers)"""
     replica = Replica((1,), term=3)
     before = replica.engine.deadline
@@ -66,7 +66,7 @@ def test_an_append_that_does_not_connect_is_refused(mine: Sequence[int], prev: P
         ((2, 2), 0, (1, 3), (1, 3)),
     ],
 )
-def test_entries_replace_what_conflicts(
+def test_new_entries_replace_conflicting_ones(
     mine: Sequence[int], start: int, theirs: Sequence[int], result: Sequence[int]
 ) -> None:
     """3. and 4. Delete a conflicting entry and all that follow it; append the entries that are missing. (§5.3)"""
@@ -224,7 +224,7 @@ def test_no_entry_of_an_earlier_term_is_committed_by_counting() -> None:
     assert replica.commit == 4
 
 
-def test_its_own_copy_counts_once_it_is_saved() -> None:
+def test_a_leaders_own_copy_counts_once_it_is_saved() -> None:
     """The leader writes its disk in parallel; its own copy counts once it is durable. (Thesis §10.2.1)"""
     replica = at("leader", term=4)
     replica.acknowledge(2, 3)
@@ -248,7 +248,7 @@ def test_acknowledgements_of_an_earlier_term_count_for_nothing() -> None:
     assert replica.role == "leader"
 
 
-def test_acknowledgements_of_strangers_count_for_nothing() -> None:
+def test_acknowledgements_of_non_members_do_not_count() -> None:
     """Only members of the configuration count for a majority. (§6)"""
     replica = at("leader", term=4)
     replica.acknowledge(2, 7, 8, 9)
@@ -335,7 +335,7 @@ def test_no_read_before_the_first_commit_of_the_term() -> None:
     assert index >= 3, "all entries committed in earlier terms precede its no-op"
 
 
-def test_a_read_sees_what_was_committed_when_it_came() -> None:
+def test_a_read_sees_all_entries_that_were_committed_when_it_arrived() -> None:
     """readIndex is the commit index at the time the read arrived, or later. (Thesis §6.4)"""
     replica = at("leader", term=4)
     replica.step(Propose(((6, Request(b"x")),)))
@@ -380,7 +380,7 @@ def test_a_log_that_conflicts_with_the_snapshot_goes() -> None:
     assert replica.last == Position(2, 2)
 
 
-def test_what_follows_the_snapshot_stays() -> None:
+def test_entries_after_the_snapshot_stay() -> None:
     """If the log has the snapshot's last entry, the entries after it are retained. (§7, Figure 13, step 6)"""
     replica = Replica((1, 1, 2, 2), term=3)
     meta = SnapshotMeta(1, 2, 2, MEMBERS)
@@ -401,7 +401,7 @@ def test_a_snapshot_of_an_old_term_is_refused() -> None:
     assert replica.last == Position(1, 1)
 
 
-def test_a_snapshot_of_what_is_committed_is_not_pulled() -> None:
+def test_a_snapshot_of_committed_entries_is_not_pulled() -> None:
     """An old snapshot would set the state machine back. The answer shows how far the follower is. (§7)"""
     replica = Replica(term=3)
     replica.hear(2, Append(3, ORIGIN, log(1, 1, 1), 3, 0))

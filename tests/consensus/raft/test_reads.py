@@ -76,7 +76,7 @@ def test_a_single_voter_confirms_itself() -> None:
     assert lone.all(ReadAt) == [ReadAt((1,), 1)]
 
 
-def test_a_followers_reads_of_one_turn_are_one_question() -> None:
+def test_a_followers_reads_of_one_turn_share_one_request() -> None:
     lone = following()
     lone.do(Read((1, 2)), Read((3,)))
     ask = lone.said(AskRead)
@@ -86,7 +86,7 @@ def test_a_followers_reads_of_one_turn_are_one_question() -> None:
     assert lone.all(Discarded) and not lone.all(ReadAt)
 
 
-def test_an_answer_covers_earlier_questions_but_not_later_ones_nor_other_lives() -> None:
+def test_an_answer_covers_earlier_requests_but_not_later_ones_or_those_of_other_lives() -> None:
     lone = following()
     asks = []
     for token in (1, 2, 3):
@@ -98,7 +98,7 @@ def test_an_answer_covers_earlier_questions_but_not_later_ones_nor_other_lives()
     assert lone.all(ReadAt) == [ReadAt((1, 2), 7)]
 
 
-def test_a_question_without_an_answer_is_asked_again_and_at_last_given_up() -> None:
+def test_an_unanswered_read_request_is_repeated_and_finally_rejected() -> None:
     lone = following()
     lone.do(Read((1,)))
     first, asked = lone.said(AskRead), lone.now
@@ -127,14 +127,14 @@ def test_a_new_leader_is_asked_at_once() -> None:
     assert lone.all(ReadAt) == [ReadAt((1,), 6)]
 
 
-def test_of_three_members_a_followers_question_needs_no_round() -> None:
+def test_with_three_members_a_followers_read_request_needs_no_round() -> None:
     lone = Lone().lead()
     lone.receive(2, AskRead(1, 77, 4))
     (send,) = lone.sends(ReadAnswer)
     assert send.to == (2,) and send.message == ReadAnswer(1, 77, 4, 1) and not lone.sends(Append)
 
 
-def test_a_question_of_an_earlier_term_confirms_nothing() -> None:
+def test_a_read_request_of_an_earlier_term_confirms_nothing() -> None:
     """The sender may have voted for another leader since it asked in term 0."""
     lone = Lone().lead()
     lone.receive(2, AskRead(0, 77, 4))
@@ -143,7 +143,7 @@ def test_a_question_of_an_earlier_term_confirms_nothing() -> None:
     assert lone.said(ReadAnswer) == ReadAnswer(1, 77, 4, 1)
 
 
-def test_a_follower_hears_with_the_answer_what_is_committed() -> None:
+def test_a_follower_learns_the_commit_index_with_the_answer() -> None:
     """The follower applies the entry without waiting for a heartbeat, unless it may differ from the leader's."""
     lone = Lone().follow(1, 1, commit=1)
     lone.receive(2, Append(1, Position(1, 2), entries(1, 1, 1)[2:], 1, 0))

@@ -59,7 +59,7 @@ def test_the_leader_counts_its_own_copy_once_it_is_saved() -> None:
     assert [named.tokens for named in commit.named] == [(7,)]
 
 
-def test_what_others_decided_without_our_disk_is_handed_on_once_it_is_saved_here() -> None:
+def test_an_entry_committed_without_the_leaders_disk_is_delivered_once_it_is_saved() -> None:
     lone = Lone().lead()
     lone.propose(7)
     lone.acknowledge(2, 3)
@@ -69,7 +69,7 @@ def test_what_others_decided_without_our_disk_is_handed_on_once_it_is_saved_here
 
 
 @pytest.mark.parametrize("our_disk_is_first", [True, False])
-def test_a_batch_leaves_at_once_and_the_next_gathers_until_it_is_saved_or_committed(our_disk_is_first: bool) -> None:
+def test_a_batch_is_sent_at_once_and_the_next_grows_until_it_is_saved_or_committed(our_disk_is_first: bool) -> None:
     lone = Lone().lead()
     lone.propose(1)
     assert len(lone.said(Append).entries) == 1
@@ -109,7 +109,7 @@ def test_after_an_entry_of_many_callers_the_next_waits_for_them_but_not_for_long
     assert lone.replica.log.last.index == last + 1, "no other request has come"
 
 
-def test_gathering_ends_by_time_and_by_size() -> None:
+def test_batching_ends_by_time_and_by_size() -> None:
     lone = Lone().lead()
     lone.propose(1)
     lone.propose(2)
@@ -152,7 +152,7 @@ def test_cluster_time_goes_on_from_the_last_stamp_and_never_back() -> None:
     assert lone.replica.log.stamp >= 500 + 30 * MILLISECOND
 
 
-def test_a_follower_commits_only_what_the_message_verified() -> None:
+def test_a_follower_commits_only_entries_that_the_message_verified() -> None:
     lone = Lone(logged(1, 1, 1, 1))
     lone.receive(2, Append(2, Position(1, 1), (), 3, 0))
     assert lone.replica.commit == 1, "indexes 2 and 3 may differ from the leader's"
@@ -171,7 +171,7 @@ def test_an_acknowledgement_of_entries_waits_for_their_save() -> None:
     assert send.message == Appended(1, True, 2, 0) and send.after == lone.replica.last_save > 1
 
 
-def test_only_what_conflicts_is_removed() -> None:
+def test_only_conflicting_entries_are_removed() -> None:
     lone = Lone(logged(2, 1, 1, 2, 2))
     lone.receive(2, Append(3, Position(1, 1), entries(1, 1, 3)[1:], 0, 0))
     assert lone.replica.log.entries(1, 3) == entries(1, 1, 3)
@@ -192,7 +192,7 @@ def test_a_save_from_before_a_truncation_makes_nothing_after_it_durable() -> Non
     assert lone.replica.saved == 2 and lone.replica.delivered == 2
 
 
-def test_a_heartbeat_is_answered_at_once_and_vouches_only_for_what_is_saved() -> None:
+def test_a_heartbeat_is_answered_at_once_and_acknowledges_only_saved_entries() -> None:
     lone = Lone()
     lone.follow(1)
     lone.receive(2, Append(1, Position(1, 1), entries(1, 1)[1:], 0, 0))
@@ -239,7 +239,7 @@ def test_answers_of_other_terms_and_stale_rejections_change_nothing() -> None:
         assert (progress.match, progress.next, progress.probing) == before, answer
 
 
-def test_a_member_that_lost_what_it_acknowledged_gets_it_again() -> None:
+def test_a_member_that_lost_acknowledged_entries_gets_them_again() -> None:
     lone = Lone().lead()
     lone.propose(1)
     lone.save()

@@ -38,7 +38,7 @@ def test_an_entry_replaces_all_from_its_index_on() -> None:
     assert replay([*logged(1, 1, 1), Logged(Entry(1, 2, 9))])[2:] == (ORIGIN, [Entry(1, 2, 9)])
 
 
-def test_what_is_applied_counts_as_committed_and_the_rest_of_the_log_stays() -> None:
+def test_applied_entries_count_as_committed_and_the_rest_of_the_log_stays() -> None:
     replica = restored(logged(1, 1, 1, 1), state(1, 2)).replica
     assert (replica.commit, replica.delivered, replica.applied, replica.saved) == (2, 2, 2, 3)
     assert replica.log.first == 1 and replica.log.last == (1, 3)
@@ -52,7 +52,7 @@ def test_with_segments_released_the_log_begins_where_its_base_is_known(applied: 
     assert replica.log.last == (2, 6)
 
 
-def test_a_gap_tells_that_what_was_before_it_is_older() -> None:
+def test_records_before_a_gap_are_outdated() -> None:
     records: list[Record] = [*logged(1, 1, 1), *(Logged(entry) for entry in entries(1, 1, 1, 1, 1, 1)[4:])]
     log = restored(records, state(1, 5)).replica.log
     assert (log.base, log.last) == ((1, 5), (1, 6))
@@ -78,7 +78,7 @@ def test_a_log_with_another_past_is_dropped_and_the_drop_is_remembered() -> None
     assert restored([*disk, *without], state(2, 3)).replica.log.last == (2, 3), "without the record, entry 4 is lost"
 
 
-def test_a_log_that_holds_the_state_keeps_what_follows() -> None:
+def test_a_log_that_holds_the_states_last_entry_keeps_the_later_entries() -> None:
     lone = restored(logged(2, 1, 1, 2, 2), state(1, 2))
     assert lone.replica.log.last == (2, 4)
     lone.wake()

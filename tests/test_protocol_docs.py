@@ -150,11 +150,11 @@ def test_protocol_modules_name_their_paper_and_tests(protocol: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_a_page_lists_exactly_the_mutants_of_its_catalogues(page: Path) -> None:
-    text = page.read_text()
-    _, _, table = text.partition("<!-- mutants:")
+def test_a_table_lists_exactly_the_mutants_of_its_catalogues(page: Path) -> None:
+    text, results = page.read_text(), ROOT / "tests/mutants" / page.name
+    _, _, table = results.read_text().partition("<!-- mutants:")
     shown = re.findall(r"^\| `(\w+)` \|", table.partition("<!-- mutants end -->")[0], re.MULTILINE)
-    mutants = load(*(catalogue for catalogue in CATALOGUES if page_of(catalogue) == page))
+    mutants = load(*(catalogue for catalogue in CATALOGUES if page_of(catalogue) == results))
     assert shown == [mutant.name for mutant in mutants], "`make mutants WRITE=1 NAMES=...` brings the table up to date"
     known = {int(row.cells["No."]) for row in rows(text) if "No." in row.cells}
     assert {trap for mutant in mutants for trap in mutant.traps} <= known, "a mutant names a trap that isn't listed"

@@ -2,7 +2,7 @@
 
 python -m tests.mutants                      all of them
 python -m tests.mutants votes_twice_in_a_term half_is_a_majority
-python -m tests.mutants --write              all of them, and the table into docs/protocols/raft.md
+python -m tests.mutants --write              all of them, and write the tables beside the catalogues
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ def write(page: Path, listed: list[Mutant], verdicts: list[Verdict]) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description="Try mutants of the code.")
     parser.add_argument("names", nargs="*", help="which mutants; all if none is named")
-    parser.add_argument("--write", action="store_true", help="write their rows into the pages in docs/protocols")
+    parser.add_argument("--write", action="store_true", help="write their rows into the tables beside the catalogues")
     parser.add_argument("--tests", action="store_true", help="run their tests only, not the simulator")
     options = parser.parse_args()
     mutants = load(*CATALOGUES)

@@ -1,7 +1,7 @@
 """Mutants: slips put into the production code, one at a time, to see whether a test or the simulator notices.
 
-They stand in the `.toml` files here, each under the name of the slip. A file is named after the protocol whose page in
-docs/protocols shows its mutants; those of other files are shown with Raft's.
+They stand in the `.toml` files here, each under the name of the slip. The `.md` file of the same name has their
+results; those of other catalogues are shown with Raft's.
 
     rule         what the code does right as it is, in one sentence
     source       where that rule stands
@@ -31,8 +31,8 @@ USUAL_WORKLOADS = {"transactions": "sharded", "buckets": "buckets", "levels": "l
 
 def page_of(catalogue: Path) -> Path:
     """The page that shows the mutants of this file."""
-    own = ROOT / f"docs/protocols/{catalogue.stem}.md"
-    return own if own.exists() else ROOT / "docs/protocols/raft.md"
+    own = catalogue.with_suffix(".md")
+    return own if own.exists() else catalogue.with_name("raft.md")
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """Upgrade test: clusters of each release are upgraded member by member, under load.
 
-Both versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
+All versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
 or if the members' hashes differ. Command: `python -m tests.soak.upgrade`.
 """
@@ -13,6 +13,8 @@ import sys
 import tempfile
 import threading
 import time
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from ostraka.api import etcd
@@ -159,10 +161,40 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
                 time.sleep(PAUSE)
             finally:
                 writers.stop()
-            problems = writers.failures + losses(new.endpoints, writers.written)
-            counts = " + ".join(f"{len(names):,}" for names in writers.written.values())
-            print(f"{release}, {consensus}: {counts} writes, {writers.retries} retries, {len(problems)} problems")
-            return problems
+            return report(f"{release}, {consensus}", writers)
+
+
+def upgrade_mixed(consensus: str, directory: Path) -> list[str]:
+    """Upgrade a cluster of the first release, whose members meanwhile run three versions. Returns the problems."""
+    size = 4 if consensus == "pbft" else 3
+    with ExitStack() as stack:
+        first, second, new = [
+            stack.enter_context(Cluster(directory, size, consensus=consensus, command=command))
+            for command in (*map(install, RELEASES), SERVE)
+        ]
+        first.start()
+        steps = [(0, first, second), (1, first, new), (1, new, first), (1, first, new)]  # One member returns, too.
+        steps += [(place, first, second) for place in range(2, size)]  # Now the cluster has command version 11.
+        steps += [(place, second, new) for place in range(size) if place != 1]
+        writers = Writers(new.endpoints, [DefaultKeyspace()])
+        try:
+            for place, before, after in steps:
+                time.sleep(PAUSE)
+                before.nodes[place].kill()
+                after.launch(after.nodes[place])
+                after.await_ready(nodes=[after.nodes[place]])
+            time.sleep(PAUSE)
+        finally:
+            writers.stop()
+        return report(f"mixed, {consensus}", writers)
+
+
+def report(name: str, writers: Writers) -> list[str]:
+    """Check the members after the writers have stopped, and print a summary. Returns the problems."""
+    problems = writers.failures + losses(writers.endpoints, writers.written)
+    counts = " + ".join(f"{len(names):,}" for names in writers.written.values())
+    print(f"{name}: {counts} writes, {writers.retries} retries, {len(problems)} problems")
+    return problems
 
 
 def main() -> int:
@@ -170,10 +202,10 @@ def main() -> int:
     parser.add_argument("consensus", nargs="*", default=["raft", "multipaxos", "pbft"], help="by default all")
     options = parser.parse_args()
     problems = []
-    for release in RELEASES:
+    for run in (*[partial(upgrade, release) for release in RELEASES], upgrade_mixed):
         for consensus in options.consensus:
             with tempfile.TemporaryDirectory(prefix="upgrade-") as directory:
-                problems += upgrade(release, consensus, Path(directory) / "cluster")
+                problems += run(consensus, Path(directory) / "cluster")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

@@ -141,8 +141,7 @@ def _unreachable(client: Client) -> str:
 def _all_pairs(client: Client, bucket: Any, read: int) -> Iterator[Any]:
     """All keys with all acknowledged writes, or as `read` owners have them. Raises TooFewReplicas."""
     try:
-        # Members of earlier versions ignore `complete`. So they are asked for all owners.
-        yield from _pairs(client, bucket.name, read=read or bucket.replicas, complete=not read)
+        yield from _pairs(client, bucket.name, read=read, complete=not read)
     except TooFewReplicas as error:
         names = _unreachable(client) or "an owner"
         raise TooFewReplicas(

@@ -167,12 +167,11 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
 def upgrade_mixed(consensus: str, directory: Path) -> list[str]:
     """Upgrade a cluster of the first release, whose members meanwhile run three versions. Returns the problems."""
     size = 4 if consensus == "pbft" else 3
+    cluster = partial(Cluster, directory, size, consensus=consensus)
     with ExitStack() as stack:
-        first, second, new = [
-            stack.enter_context(Cluster(directory, size, consensus=consensus, command=command))
-            for command in (*map(install, RELEASES), SERVE)
-        ]
-        first.start()
+        first = stack.enter_context(cluster(command=install(RELEASES[0])))
+        first.start()  # This stores the ports, which the other two read.
+        second, new = [stack.enter_context(cluster(command=each)) for each in (install(RELEASES[1]), SERVE)]
         steps = [(0, first, second), (1, first, new), (1, new, first), (1, first, new)]  # One member returns, too.
         steps += [(place, first, second) for place in range(2, size)]  # Now the cluster has command version 11.
         steps += [(place, second, new) for place in range(size) if place != 1]

@@ -6,7 +6,7 @@ STAMP := .venv/.installed
 COMPILED := build/compiled
 ETCD := build/etcd
 
-.PHONY: install demo test test-lowest check fix bench soak mutants etcd compiled test-compiled wheels test-wheels test-conda site clean
+.PHONY: install demo test test-lowest check check-python check-js check-go fix bench soak mutants etcd compiled test-compiled wheels test-wheels test-conda site clean
 
 install: $(STAMP)
 
@@ -41,11 +41,31 @@ test-lowest: install
 	$(LOWEST)/bin/pytest -n 3 tests/transport/http2 tests/storage/test_table.py tests/server/test_listener.py \
 		tests/server/test_probes.py tests/server/test_gateway.py tests/process/test_serve.py
 
-check: install
+check: check-python check-js check-go
+
+check-python: install
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
+
+NPM := $(shell command -v npm)
+GOFMT := $(firstword $(shell command -v gofmt) $(wildcard /usr/lib/go-*/bin/gofmt))
+
+check-js: $(if $(NPM),node_modules/.installed)
+	$(if $(NPM),node_modules/.bin/eslint src,@echo "npm is missing: the JavaScript is not checked")
+
+node_modules/.installed: package.json
+	npm install --silent --no-package-lock --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+# `go vet` would first download and compile etcd's client, which takes minutes.
+check-go:
+ifeq ($(GOFMT),)
+	@echo "gofmt is missing: the Go is not checked"
+else
+	changes=$$($(GOFMT) -s -d benchmarks tests) && [ -z "$$changes" ] || { echo "$$changes"; exit 1; }
+endif
 
 fix: install
 	$(BIN)/ruff format .
@@ -163,4 +183,4 @@ site: install
 	@echo "open build/site/index.html"
 
 clean:
-	rm -rf .venv build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv node_modules build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis

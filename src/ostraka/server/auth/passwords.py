@@ -12,6 +12,7 @@ Evidence: tests/server/test_passwords.py.
 from __future__ import annotations
 
 import hmac
+import re
 import secrets
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -27,6 +28,9 @@ from ostraka.node.clock import Clock
 
 MAX_PASSWORD_BYTES: Final = 72
 """Maximum length of a new password. bcrypt ignores all further bytes."""
+
+MAX_SUPPLIED_COST: Final = 14
+"""Maximum cost of a hash that a client supplies, unless the member's own is higher. Its check takes a second."""
 
 MAX_WAITING_CHECKS: Final = 100
 """Maximum number of passwords that wait for bcrypt. Further ones are refused."""
@@ -48,6 +52,8 @@ MAX_LOGIN_SOURCES: Final = 10_000
 
 MAX_CACHED_PASSWORDS: Final = 10_000
 """Maximum number of cached passwords. Above it, the oldest one is evicted."""
+
+_COST: Final = re.compile(rb"\$+2[a-z]?\$+\+?0*(\d{1,9})")  # As lenient as the library.
 
 RunInThread = Callable[[Callable[[], Any], Callable[[Any], None]], None]
 """Runs the first function in a thread, and calls the second one with its result in the event loop."""
@@ -90,17 +96,31 @@ class Passwords:
         self.cost = cost
         self._clock: Final = clock
         self._waiting = 0
-        self._callers: Final[dict[tuple[str, str], _LoginSource]] = {}  # By user and address.
+        self._callers: Final[dict[tuple[bytes, str], _LoginSource]] = {}  # By the name's hash, and the address.
         # The callbacks of unanswered checks, by user, address and keyed hash. Equal checks share one run of bcrypt.
-        self._unanswered: Final[dict[tuple[str, str, bytes], list[Callable[[bool | None], None]]]] = {}
+        self._unanswered: Final[dict[tuple[bytes, str, bytes], list[Callable[[bool | None], None]]]] = {}
         self._key: Final = secrets.token_bytes(32)
         self._remembered: Final[dict[str, bytes]] = {}  # The keyed hash of the correct password, by user.
         self._unknown_user = b""  # The hash that is used for unknown users, so that their check takes as long.
 
-    def hash(self, password: str, done: Callable[[bytes], None]) -> None:
-        """Compute the bcrypt hash of a new password of at most `MAX_PASSWORD_BYTES`."""
+    def hash(self, password: str, done: Callable[[bytes], None]) -> bool:
+        """Compute the bcrypt hash of a new password of at most `MAX_PASSWORD_BYTES`. False: too many others wait."""
+        if self._waiting >= MAX_WAITING_CHECKS:
+            return False
+        self._waiting += 1
+
+        def hashed(stored: bytes) -> None:
+            self._waiting -= 1
+            done(stored)
+
         salt = bcrypt.gensalt(self.cost, b"2a")  # etcd's prefix.
-        self.run(partial(bcrypt.hashpw, password.encode(), salt), done)
+        self.run(partial(bcrypt.hashpw, password.encode(), salt), hashed)
+        return True
+
+    def is_too_costly(self, stored: bytes) -> bool:
+        """True if a check against this hash would keep all other logins waiting for too long."""
+        found = _COST.match(stored)
+        return found is not None and int(found[1]) > max(self.cost, MAX_SUPPLIED_COST)
 
     def check(
         self, user: str, stored: bytes | None, password: str, address: str, done: Callable[[bool | None], None]
@@ -114,18 +134,19 @@ class Passwords:
         if stored is not None and hmac.compare_digest(self._remembered.get(user, b""), digest):
             done(True)
             return
-        same = user, address, digest
+        name = self._digest(b"", user)  # Anybody can send any name, so it is not kept.
+        same = name, address, digest
         if same in self._unanswered:
             self._unanswered[same].append(done)
             return
-        caller = self._callers.pop((user, address), None) or _LoginSource()
+        caller = self._callers.pop((name, address), None) or _LoginSource()
         if self._waiting >= MAX_WAITING_CHECKS or caller.waiting >= MAX_WAITING_PER_CALLER:
-            self._callers[user, address] = caller
+            self._callers[name, address] = caller
             done(None)
             return
         if len(self._callers) >= MAX_LOGIN_SOURCES:
             del self._callers[next(iter(self._callers))]
-        self._callers[user, address] = caller
+        self._callers[name, address] = caller
         self._waiting += 1
         caller.waiting += 1
         self._unanswered[same] = [done]

@@ -28,7 +28,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.node.group import Answer
 from ostraka.server.auth.access import refusal_of
-from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES
+from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
 from ostraka.server.auth.simple_tokens import SimpleTokens, new_letters
 from ostraka.server.services.calls import (
     PendingCall,
@@ -69,6 +69,11 @@ PASSWORD_MISSING: Final[Refusal] = (
 INVALID_HASH: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     "ostraka: hashedPassword is not base64; nothing was done",
+)
+COST_TOO_HIGH: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    f"ostraka: the cost of hashedPassword is above {MAX_SUPPLIED_COST} and above --bcrypt-cost; nothing was done; give "
+    "a hash with a lower cost, or the password",
 )
 
 
@@ -125,6 +130,9 @@ class Auth:
         if state.unavailable is not None:
             return refusal_of(state.unavailable)
         command = command_of(ask)
+        is_too_costly = self.member.access.passwords.is_too_costly
+        if isinstance(command, commands.UserAdd | commands.UserChangePassword) and is_too_costly(command.password):
+            return COST_TOO_HIGH
         if not keyspace or not isinstance(command, commands.RoleGrantPermission | commands.RoleRevokePermission):
             return command
         return commands.InKeyspace(keyspace, command)
@@ -151,13 +159,14 @@ class Auth:
                 ask.password, ask.hashedPassword = "", b64encode(digest).decode()
                 handler(call, ask.SerializeToString())
 
-            if len(ask.password.encode()) > MAX_PASSWORD_BYTES:
-                tally.started += 1
-                refuse(call, tally, PASSWORD_TOO_LONG)
-            elif ask.password:
-                self.member.access.passwords.hash(ask.password, call.guarded(hashed))
-            else:
+            if not ask.password:
                 handler(call, message)
+                return
+            access = self.member.access
+            refusal = PASSWORD_TOO_LONG if len(ask.password.encode()) > MAX_PASSWORD_BYTES else None
+            if refusal is not None or not access.passwords.hash(ask.password, call.guarded(hashed)):
+                tally.started += 1
+                refuse(call, tally, refusal or TOO_MANY_REQUESTS)
 
         return handle
 
@@ -205,7 +214,7 @@ class Auth:
         """Handle the result of the password check. `revision`: the auth revision when the check began."""
         access, tally = self.member.access, self.tally
         if is_correct is False:
-            log.warning("a login as %r from %s failed: wrong name or password", ask.name, call.client_address)
+            log.warning("a login as %.200r from %s failed: wrong name or password", ask.name, call.client_address)
         if not is_correct:
             refuse(call, tally, TOO_MANY_REQUESTS if is_correct is None else LOGIN_FAILED)
         elif access.state.revision != revision:

@@ -136,7 +136,9 @@ def test_a_limited_read_does_not_read_the_other_keys(store: LocalDatabase, past:
 def test_large_values_are_read_in_smaller_pieces(store: LocalDatabase) -> None:
     put(store, *((b"%02d" % number, bytes(10 * mvcc.BYTES_PER_ROW_COST)) for number in range(20)))
     for query, size in ((Range(b"0", b"9"), 50 * mvcc.BYTES_PER_ROW_COST), (Range(b"0", b"9", keys_only=True), 0)):
-        assert next(mvcc.read_in_pieces(store.table, query, 21, 0, rows_per_piece=50)) == size + 5 * len(b"00")
+        assert next(mvcc.read_in_pieces(store.table, query, 21, 0, rows_per_piece=50)) == size + 5 * (
+            mvcc.PAIR_BYTES + 2
+        )
 
 
 def test_the_compacted_revision_itself_can_be_read_and_those_below_it_not(store: LocalDatabase) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import tracemalloc
 from contextlib import contextmanager
 
+import msgspec
 import pytest
 
 from ostraka.api import etcd
 from ostraka.database import commands as c
 from ostraka.database import error_messages, results, txn
 from ostraka.database.etcd_enums import CompareResult, SortOrder, SortTarget
+from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase, entry
@@ -209,3 +211,46 @@ def test_a_watch_gets_large_previous_values_or_is_canceled(keys):
         assert [event.prev_kv.value for event in previous.heard[-1].events] == [VALUE] * keys
     else:
         assert previous.heard[-1].canceled and "without prev_kv" in previous.heard[-1].cancel_reason
+
+
+def with_long_keys(monkeypatch, version: int = 12) -> LocalDatabase:
+    """Ten keys of lease 7. Four of them may be deleted together."""
+    monkeypatch.setattr(results, "MAX_DELETED_BYTES", 4000)
+    db = database(version, keys=0)
+    for number in range(10):
+        db.do(c.Put(b"k%d" % number + bytes(results.SHORT_KEY_BYTES + 998), b"", 7))
+    db.changes.clear()
+    return db
+
+
+@pytest.mark.parametrize("command", [c.DeleteRange(*ALL), c.Txn((), (c.DeleteRange(*ALL),)), c.LeaseRevoke(7)])
+@pytest.mark.parametrize("version", [11, 12])
+def test_a_deletion_of_too_many_long_keys_is_refused_unless_older_members_execute_it(monkeypatch, command, version):
+    db = with_long_keys(monkeypatch, version)
+    assert (db.do(command) == error_messages.DELETES_TOO_MUCH) == (version == 12)
+    assert len(db.changes) == (0 if version == 12 else 10)
+
+
+def test_the_deletions_of_one_entry_are_limited_together(monkeypatch):
+    db = with_long_keys(monkeypatch)
+    first, second = c.DeleteRange(b"k0", b"k4"), c.DeleteRange(b"k4", b"k8")
+    outcome = db.database.apply(entry(100, [Request(c.encode(first)), Request(c.encode(second))]), db.table)
+    assert len(outcome.changes) == 4 and c.decode_reply(outcome.replies[0][1]) == error_messages.TOO_MANY_REQUESTS
+    assert db.do(second).deleted == 4
+
+
+def test_a_lease_with_too_many_long_keys_expires_in_steps_and_is_not_renewed_in_between(monkeypatch):
+    db = with_long_keys(monkeypatch)
+
+    def later(command: c.Command):
+        made = msgspec.structs.replace(entry(100, [Request(c.encode(command))]), stamp=100 * SECOND)
+        outcome = db.database.apply(made, db.table)
+        return c.decode_reply(outcome.replies[0][0]), len(outcome.changes)
+
+    steps = []
+    for _ in range(3):
+        done, deleted = later(c.LeaseExpire((7,)))
+        steps.append((done.expired, deleted))
+        db.database.load(db.table)
+        assert later(c.LeaseRenew((7,)))[0].ttls == (0,)
+    assert steps == [((), 5), ((), 5), ((7,), 0)]

@@ -21,6 +21,7 @@ from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
 from ostraka.server.services.member import Member
 from ostraka.server.services.router import router_of
 from ostraka.server.services.watch import Watch
+from ostraka.sharding.read_memory import ReadMemory
 from ostraka.storage.backing import Pinned
 from ostraka.storage.identity import Identity
 from ostraka.storage.memory_store import MemoryStore
@@ -50,6 +51,7 @@ class ScriptedHost:
     def __init__(self) -> None:
         self.identity = Identity(CLUSTER, ME, 0xD4)
         self.metrics = NodeMetrics()
+        self.read_memory = ReadMemory()
         self.failed: StorageError | None = None
         self.clock = self
         self.dice = Random(1)

@@ -572,3 +572,14 @@ async def test_the_port_of_a_keyspace_ignores_headers_that_name_one():
     headers = [(b"ostraka-keyspace", b"orders"), (name[0], b"other"), rest]
     await KeyspacePort(app, "orders")({"headers": headers}, None, None)
     assert seen == [rest, name]
+
+
+@in_loop
+async def test_a_reply_that_is_too_large_for_json_is_refused(monkeypatch):
+    monkeypatch.setattr(gateway, "MAX_REPLY_BYTES", 50_000)
+    async with a_port() as port:
+        client = await http(port)
+        assert (await client.post("/v3/kv/put?utf8=1", {"key": "k", "value": "v" * 60_000}))[0] == 200
+        status, text = await client.post("/v3/kv/range?utf8=1", {"key": "k"})
+        assert status == 429 and "larger than max" in text
+        assert (await client.post("/v3/kv/range?utf8=1", {"key": "k", "keys_only": True}))[0] == 200

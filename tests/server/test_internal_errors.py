@@ -11,9 +11,11 @@ import ostraka
 from ostraka.api import etcd, json_mapping
 from ostraka.api.services import METHODS
 from ostraka.cli.cluster import free_ports
+from ostraka.database.watch import Watchers
 from ostraka.errors import StorageError
 from ostraka.server.services import watch
 from ostraka.server.services.internal_errors import InternalErrors
+from ostraka.server.services.queue_index import QueueOrder
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Route
 
@@ -159,3 +161,36 @@ def test_any_text_of_a_client_fits_into_a_trailer(url):
     assert outcome.status == Status.INVALID_ARGUMENT
     detail = outcome.trailers["ostraka-detail"]
     assert detail.isascii() and detail.isprintable() and len(detail) <= 1024
+
+
+@pytest.mark.parametrize(
+    ("long_call", "owner", "method"),
+    [
+        (LONG_CALLS[0], Watchers, "_begin_round"),
+        (LONG_CALLS[0], Watchers, "add_changes"),
+        (LONG_CALLS[2], QueueOrder, "apply"),
+    ],
+)
+def test_an_error_in_a_state_that_calls_share_ends_only_these_calls(long_call, owner, method, monkeypatch):
+    world, (path, fields, _) = guarded_world(), long_call
+
+    def begin():
+        stream = world.stream(path, METHODS[path].request(**fields))
+        stream.call.half_close()
+        world.deliver()
+        world.settle()
+        return stream
+
+    def put():
+        world.decided(PUT, etcd.PutRequest(key=b"k" if path == WATCH else b"l/other"))
+        world.settle()
+
+    world.decided(PUT, etcd.PutRequest(key=b"l/owner"))
+    first = begin()
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, method, Mock(side_effect=KeyError))
+        put()
+    assert first.outcome.status == Status.INTERNAL and world.member.internal_errors == 1
+    second = begin()
+    put()
+    assert second.outcome is None and len(second.heard) == (2 if path == WATCH else 0)

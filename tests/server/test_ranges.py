@@ -12,6 +12,7 @@ from ostraka.errors import StorageError
 from ostraka.model.requests import Request
 from ostraka.server.services import ranges
 from ostraka.server.services.ranges import CALL_COST, MAX_PINNED_READS, NANOSECONDS_PER_ROW, ROWS_PER_TURN
+from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World
@@ -191,7 +192,7 @@ def test_a_range_stops_when_its_client_disconnects(world):
 
 @pytest.mark.parametrize("keys_only", [False, True])
 def test_a_too_large_reply_is_refused_with_advice(world, monkeypatch, keys_only):
-    monkeypatch.setattr(ranges, "MAX_VALUE_BYTES", 100)
+    monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 2000)
     outcomes = world.call(RANGE, all_keys(serializable=True, keys_only=keys_only))
     while not outcomes:
         world.host.turn()

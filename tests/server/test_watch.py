@@ -352,6 +352,7 @@ def test_all_streams_share_a_limit_of_unread_events(world):
     stream.create(b"k")
     stream.call.pause()
     world.member.unread.total = MAX_UNREAD_TOTAL
+    world.member.unread.measure = lambda: dict.fromkeys(range(4), MAX_UNREAD_TOTAL // 4)
     fill(world, 2 * MAX_STREAM_BYTES)
     [unsent] = [each.unsent for each in world.server.streams.values()]
     assert 0 < unsent <= 20_000

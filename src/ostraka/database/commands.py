@@ -569,7 +569,7 @@ class ReadHistory(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadCurrent(msgspec.Struct, frozen=True, gc=False):
-    """Read these keys' current rows. Answer: the store's revision, and each key's row (`mvcc.decode_pair`) or None."""
+    """Read these keys' current rows. Answer: the store's revision, and the result of `mvcc.rows_of`."""
 
     keys: Sequence[bytes]
 

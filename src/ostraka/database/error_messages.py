@@ -56,6 +56,10 @@ READS_TOO_MANY = Failure(
     Code.RESOURCE_EXHAUSTED,
     "ostraka: this request would read more than 4 million keys: divide it, or use smaller ranges; nothing was done",
 )
+DELETES_TOO_MUCH = Failure(
+    Code.RESOURCE_EXHAUSTED,
+    "ostraka: this request would delete more than 16 MiB of long keys: delete smaller ranges first; nothing was done",
+)
 RESULTS_OMITTED = Failure(
     Code.RESOURCE_EXHAUSTED,
     "ostraka: the request was executed, but its results are too large to be returned: read the data in smaller parts",

@@ -17,7 +17,7 @@ rows can be rebuilt from the history, so the digest leaves them out.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import msgspec
@@ -84,10 +84,11 @@ def move_key(table: Table, key: bytes, old: LeaseId, new: LeaseId) -> None:
         table.put(_attachment_prefix(new) + key, b"")
 
 
-def attached_keys(table: Table, lease: LeaseId) -> list[bytes]:
+def attached_keys(table: Table, lease: LeaseId) -> Iterator[bytes]:
     """The keys attached to this lease, in their order."""
     start = _attachment_prefix(lease)
-    return [key[len(start) :] for key, _ in table.scan(start, _attachments_end(start))]
+    for key, _ in table.scan(start, _attachments_end(start)):
+        yield key[len(start) :]
 
 
 def next_attached_key(table: Table, lease: LeaseId, key: bytes) -> bytes | None:
@@ -141,7 +142,7 @@ class Leases:
     def renew(self, lease: LeaseId, now: ClusterTime) -> int:
         """Move the deadline to one TTL from now. Returns the TTL, or 0 if the lease doesn't exist.
 
-        A lease that is due can still be renewed, since its keys still exist.
+        A lease that is due can still be renewed, since its keys still exist: but not after `begin_expiry`.
         """
         known = self._by_id.get(lease)
         if known is None:
@@ -153,6 +154,12 @@ class Leases:
 
     def get(self, lease: LeaseId) -> Lease | None:
         return self._by_id.get(lease)
+
+    def begin_expiry(self, lease: LeaseId) -> None:
+        """Keep a lease due for ever, since some of its keys were deleted. Renewals answer that it doesn't exist."""
+        known = self._by_id[lease]
+        known.ttl = 0
+        self._table.put(row_key(lease), _encode(known))
 
     def remove(self, lease: LeaseId) -> None:
         """Remove the lease, whose keys were deleted before."""

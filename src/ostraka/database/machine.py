@@ -498,28 +498,50 @@ class Database:
     def _revoke(self, command: LeaseRevoke) -> Reply:
         if self._leases.get(command.id) is None:
             return error_messages.LEASE_NOT_FOUND
-        self._end_lease(command.id)
+        keys, cost = self._first_keys_of(command.id)
+        if isinstance(refused := self._budget.admit(cost), Failure):
+            return refused
+        self._delete_keys(keys)
+        self._leases.remove(command.id)
         return LeaseRevoked(self._state.revision)
 
     def _expire(self, command: LeaseExpire) -> Reply:
+        """End leases that are due. That can't be refused, so too many long keys are deleted in several entries."""
         expired = []
         for each in () if self._alarms.has(AlarmKind.CORRUPT) else command.ids:
-            if self._leases.is_due(each, self._now):
-                self._end_lease(each)
-                expired.append(each)
+            if not self._leases.is_due(each, self._now):
+                continue
+            keys, cost = self._first_keys_of(each)
+            is_complete = cost.refusal is None
+            cost.deleted_bytes = min(cost.deleted_bytes, results.MAX_DELETED_BYTES)
+            if isinstance(self._budget.admit(cost), Failure):
+                break
+            self._delete_keys(keys)
+            if not is_complete:
+                self._leases.begin_expiry(each)
+                break
+            self._leases.remove(each)
+            expired.append(each)
         return LeaseExpired(self._state.revision, tuple(expired))
 
-    def _end_lease(self, ended: LeaseId) -> None:
-        """Remove a lease and delete its keys in one revision, in the order of keys."""
+    def _first_keys_of(self, ended: LeaseId) -> tuple[list[bytes], Cost]:
+        """The keys of a lease up to the first that exceeds the limit of a deletion, and the cost of deleting them."""
+        keys, cost = [], Cost(self._budget.strict)
+        for key in lease.attached_keys(self._table, ended):
+            keys.append(key)
+            if not cost.count_deletion(key):
+                break
+        return keys, cost
+
+    def _delete_keys(self, keys: list[bytes]) -> None:
+        """Delete keys of a lease in one revision."""
         state = self._state
-        keys = lease.attached_keys(self._table, ended)
         state.revision += bool(keys)
         changes: list[Change] = []
         for key in keys:
             mvcc.delete_into(changes, self._table, DeleteRange(key), state.revision)
-        assert len(changes) == len(keys), f"a key is attached to lease {ended}, and does not exist"
+        assert len(changes) == len(keys), "a key is attached to a lease, and does not exist"
         self._changes += changes
-        self._leases.remove(ended)
 
     def _renew(self, command: LeaseRenew) -> Reply:
         renew, now = self._leases.renew, self._now
@@ -529,13 +551,16 @@ class Database:
         known = self._leases.get(command.id)
         if known is None:
             return LeaseTimeLeft(self._state.revision, -1)
-        keys = tuple(lease.attached_keys(self._table, command.id)) if command.keys else ()
-        cost = Cost(self._budget.strict)
-        cost.result_bytes = sum([results.PAIR_BYTES + len(key) for key in keys])
+        keys, cost = [], Cost(self._budget.strict)
+        for key in lease.attached_keys(self._table, command.id) if command.keys else iter(()):
+            keys.append(key)
+            cost.result_bytes += results.PAIR_BYTES + len(key)
+            if cost.refusal is not None:
+                break
         if (admitted := self._budget.admit(cost)) is not True:
             return admitted or error_messages.RESULTS_OMITTED
         remaining = max(known.deadline - self._now, 0) // SECOND
-        return LeaseTimeLeft(self._state.revision, remaining, known.ttl, keys)
+        return LeaseTimeLeft(self._state.revision, remaining, known.ttl, tuple(keys))
 
     def _publish(self, command: Publish) -> Reply:
         return members.publish(self._tracked, command)

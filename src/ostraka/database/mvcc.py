@@ -47,6 +47,12 @@ UNLIMITED_ROWS: Final = 1 << 60
 BYTES_PER_ROW_COST: Final = 4 << 10
 """Bytes of a row that take as long to process as one small row."""
 
+PAIR_BYTES: Final = 100
+"""The size that each key in a result counts in addition to its name and value."""
+
+MAX_POINT_READ_BYTES: Final = 4 << 20
+"""Size in bytes after which `rows_of` reads no further row."""
+
 UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
 """A placeholder for a key's previous pair that was not read, or not kept. Only this pair has an empty key."""
 MAX_KEPT_VALUE_BYTES: Final = 1 << 10
@@ -175,9 +181,14 @@ def current(table: TableView, key: bytes) -> KeyValue | None:
 
 
 def rows_of(table: TableView, keys: Sequence[bytes]) -> list[bytes | None]:
-    """The current rows of these keys, to be decoded by `decode_pair`."""
-    get = table.get
-    return [get(b"c" + key) for key in keys]
+    """The current rows of these keys, to be decoded by `decode_pair`. If they are large, only the first ones."""
+    get, room = table.get, MAX_POINT_READ_BYTES
+    rows: list[bytes | None] = []
+    for key in keys:
+        rows.append(row := get(b"c" + key))
+        if row is not None and (room := room - len(row)) < 0:
+            break
+    return rows
 
 
 def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue | None, KeyValue] | Failure:
@@ -461,13 +472,14 @@ def read_in_pieces(
             if not filtered or matches_filters(query, pair):
                 if query.keys_only and not by_value:
                     pair = msgspec.structs.replace(pair, value=b"")
-                size += len(pair.key) + len(pair.value)
+                size += PAIR_BYTES + len(pair.key) + len(pair.value)
                 pairs.append(pair)
                 if (
                     query.limit > 0 and len(pairs) > 2 * query.limit + _SPARE_PAIRS
                 ):  # The others can't be in the result.
                     _sort(query, pairs)
                     del pairs[query.limit + 1 :]
+                    size = sum([PAIR_BYTES + len(each.key) + len(each.value) for each in pairs])
         elif known_count is not None:
             break
         count += 1

@@ -22,7 +22,9 @@ MAX_ENTRY_RESULT_BYTES = 128 << 20  # The same for all commands of one log entry
 MAX_READ_ROWS = 4_000_000  # Rows that the comparisons and ranges of one command go through. A large row counts more.
 MAX_STORED_RESULT_BYTES = 4 << 20  # A session stores no reply with larger results.
 SMALL_RESULT_BYTES: Final = 64 << 10  # Results up to this size are built on all members, so that they can be compared.
-PAIR_BYTES: Final = 100  # The size that each key in a result counts in addition to its name and value.
+MAX_DELETED_BYTES = 16 << 20  # Long keys that one log entry deletes. That takes 13 times as much memory.
+SHORT_KEY_BYTES: Final = 256  # Only the further bytes of a key count for that limit.
+PAIR_BYTES: Final = mvcc.PAIR_BYTES
 
 
 class Cost:
@@ -36,6 +38,7 @@ class Cost:
         self.strict: Final = strict
         self.result_bytes = 0
         self.copied_bytes = 0  # Values that puts with `ignore_value` write again.
+        self.deleted_bytes = 0  # See `MAX_DELETED_BYTES`.
         self._max_bytes: Final = MAX_RESULT_BYTES if strict else 2 * MAX_RESULT_BYTES
         self._rows_left = MAX_READ_ROWS if strict else 2 * MAX_READ_ROWS
         self._puts: Final[list[tuple[bytes, int]]] = []  # Keys with the sizes of their values, sorted.
@@ -45,12 +48,20 @@ class Cost:
         """The error if a limit is exceeded."""
         if self.result_bytes + self.copied_bytes > self._max_bytes:
             return error_messages.RESULTS_TOO_LARGE
+        if self.deleted_bytes > MAX_DELETED_BYTES:
+            return error_messages.DELETES_TOO_MUCH
         return error_messages.READS_TOO_MANY if self._rows_left < 0 else None
 
     def count_row(self, row: bytes) -> bool:
         """Count a row that is read. Returns False if there are too many."""
         self._rows_left -= 1 + len(row) // mvcc.BYTES_PER_ROW_COST
         return self._rows_left >= 0
+
+    def count_deletion(self, key: bytes) -> bool:
+        """Count a key that is deleted. Returns False if the limit is exceeded."""
+        if self.strict and len(key) > SHORT_KEY_BYTES:
+            self.deleted_bytes += len(key) - SHORT_KEY_BYTES
+        return self.deleted_bytes <= MAX_DELETED_BYTES
 
     def add(self, table: TableView, operations: Iterable[object], revision: int) -> None:
         """Count valid operations. `revision`: the store's current one."""
@@ -67,7 +78,7 @@ class Cost:
                 self._add_read(table, operation, revision)
             elif type(operation) is DeleteRange and (operation.prev_kv or operation.range_end):
                 deleted = Range(operation.key, operation.range_end, count_only=not operation.prev_kv)
-                self._add_read(table, deleted, revision)
+                self._add_read(table, deleted, revision, deletes=bool(operation.range_end))
 
     def _add_put(self, table: TableView, put: Put) -> int:
         """Count a put that reads its key. Returns the size of the new value."""
@@ -82,7 +93,7 @@ class Cost:
             self.copied_bytes += len(old.value)
         return len(old.value)
 
-    def _add_read(self, table: TableView, query: Range, revision: int) -> None:
+    def _add_read(self, table: TableView, query: Range, revision: int, deletes: bool = False) -> None:
         if self.refusal is not None:
             return
         if 0 < query.revision < revision:
@@ -95,6 +106,8 @@ class Cost:
         total = largest = 0
         for row in rows:
             if not self.count_row(row) or (total > room and query.limit <= 0):
+                break
+            if deletes and len(row) > SHORT_KEY_BYTES and not self.count_deletion(mvcc.decode_pair(row).key):
                 break
             if wanted > 0 and not query.count_only and mvcc.matches_filters(query, pair := mvcc.decode_pair(row)):
                 size = PAIR_BYTES + len(pair.key) + (len(pair.value) if has_values else 0)
@@ -125,6 +138,7 @@ class ResultBudget:
         self.in_session = False  # True if a session stores that reply.
         self.result_bytes = 0  # The results of the last admitted command.
         self._room = MAX_ENTRY_RESULT_BYTES if strict else 2 * MAX_ENTRY_RESULT_BYTES
+        self._deleted_bytes = 0
 
     @property
     def is_storable(self) -> bool:
@@ -134,7 +148,7 @@ class ResultBudget:
     def admit(self, cost: Cost) -> Failure | bool:
         """The refusal of a command; or True to execute it, or False to execute it without building its results."""
         size, refusal = cost.result_bytes + cost.copied_bytes, cost.refusal
-        if refusal is None and size > self._room:
+        if refusal is None and (size > self._room or self._deleted_bytes + cost.deleted_bytes > MAX_DELETED_BYTES):
             refusal = error_messages.TOO_MANY_REQUESTS
         if refusal is not None and self.strict:
             return refusal
@@ -142,4 +156,5 @@ class ResultBudget:
         if refusal is not None:
             return False
         self._room -= size
+        self._deleted_bytes += cost.deleted_bytes
         return self.awaited or cost.result_bytes <= SMALL_RESULT_BYTES or (self.in_session and self.is_storable)

@@ -47,6 +47,7 @@ OperationDone = Callable[[OstrakaError | None], None]
 Observer = Callable[[Entry, Outcome], None]
 
 STORE_BATCH_BYTES: Final = 32 << 10  # Applied entries above this size are written to the store without delay.
+MAX_LARGE_ROWS: Final = 32  # Large rows that wait for the store. Even a short entry can write many: a deletion.
 MAX_PENDING_ROWS: Final = 2_000
 """With more pending rows, a group writes them to the store before it applies the next entry.
 
@@ -419,7 +420,7 @@ class Group(Driver):
             awaited.setdefault(named.index, {})[named.batch] = named.tokens
         began = self._host.clock.now()
         for entry in effect.entries:
-            if self.table.pending_rows() > MAX_PENDING_ROWS:
+            if self.table.pending_rows() > MAX_PENDING_ROWS or self.table.pending_large_rows() > MAX_LARGE_ROWS:
                 self.commit_table()
             assert entry.index == self.meta.index + 1, f"entry {entry.index} committed after {self.meta.index}"
             members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members

@@ -41,6 +41,7 @@ from ostraka.node.state_location import (
     stored_descriptor,
 )
 from ostraka.node.wakeup import WakeupTimer
+from ostraka.sharding.read_memory import ReadMemory
 from ostraka.storage.disk import Disk
 from ostraka.storage.hard_state import HardStates, Kept
 from ostraka.storage.identity import REJOIN_ADVICE, Identity, read_identity
@@ -98,6 +99,7 @@ class Host:
         self.groups: Final[dict[GroupId, Group]] = {}
         self._drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.metrics: Final = metrics or NodeMetrics()
+        self.read_memory: Final = ReadMemory()
         self.failed: StorageError | None = None
         self.on_failure: Final = on_failure
         self.address_of: Callable[[NodeId], str | None] = addresses.get  # A member's peer URL, if known.

@@ -106,7 +106,9 @@ class OpenKeyspace:
         self.groups: Final = groups
         self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
         life = host.dice.getrandbits(62)
-        self.gateway: Final = Gateway(keyspace.ledger, keyspace.data, host.identity.member, life, version)
+        self.gateway: Final = Gateway(
+            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
+        )
         self._runner: Final = StepRunner(host, groups, timeout)
         self._is_tidying = False
         self.is_deleted = False

@@ -112,6 +112,7 @@ class Gateway:
         node: NodeId,
         life: int,
         version: Callable[[], int] = lambda: COMMAND_VERSION,
+        memory: ReadMemory | None = None,
     ) -> None:
         """`life`: a new random number at each start of the node. `version`: the cluster's command version."""
         self._version: Final = version
@@ -121,7 +122,7 @@ class Gateway:
         self._life: Final = life
         self._number = 0
         self._queues: Final = KeyQueues()
-        self._memory: Final = ReadMemory()
+        self._memory: Final = memory or ReadMemory()
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self._cleanup: Final = Cleanup(ledger, self.data)
         self._moves: Final = Moves(ledger)

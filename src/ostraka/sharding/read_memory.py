@@ -1,4 +1,4 @@
-"""A limit for the memory of the keys and values that a gateway's requests have read, each alone and all together."""
+"""A limit for the memory of the keys and values that a member's requests have read, each alone and all together."""
 
 from __future__ import annotations
 
@@ -19,10 +19,15 @@ SMALL_READ_BYTES = 2 << 20
 
 
 class ReadMemory:
-    """The memory of all running requests."""
+    """The memory of all running requests, in all keyspaces."""
 
     def __init__(self) -> None:
         self.used = 0
+
+    @property
+    def is_scarce(self) -> bool:
+        """True if a request that was refused because of others should wait longer."""
+        return self.used > MAX_READ_BYTES // 4
 
     def run(self, begin: Callable[[Share], Work[T]]) -> Work[T]:
         """Run a request. `begin` makes its work."""

@@ -300,6 +300,10 @@ class Table:
         """Number of rows that the next `commit` writes."""
         return len(self._pending) + len(self._appended)
 
+    def pending_large_rows(self) -> int:
+        """Number of large rows among them."""
+        return len(self._large)
+
     def count(self, start: bytes, stop: bytes, most: int) -> tuple[int, bytes]:
         """Count the rows with start ≤ key < end, and return their number and this end. Much faster than `scan`.
 

@@ -26,13 +26,14 @@ Client = TypeVar("Client")
 class UnreadReplies(Generic[Client]):
     """Counts the bytes of unread replies. `update` counts them exactly, and new replies are added in between."""
 
-    __slots__ = ("_clients", "_total_at_update", "measure", "total")
+    __slots__ = ("_clients", "_total_at_update", "_waiting", "measure", "total")
 
     def __init__(self) -> None:
         self.total = self._total_at_update = 0  # `total`: unread bytes now, estimated.
         self.measure: Callable[[], Mapping[Client, int]] = dict  # Counts the unread bytes of each client.
         # For each client: the bytes that it has read, and the number of further calls of `update` without reading.
         self._clients: dict[Client, tuple[int, int]] = {}
+        self._waiting: dict[ServerCall, Callable[[], None]] = {}  # Streams that wait for room.
 
     def update(self, held: Mapping[Client, int], read: Mapping[Client, int]) -> list[Client]:
         """Update the counts. `held`: the unread bytes of each client. `read`: the bytes that it has read, if known.
@@ -64,6 +65,23 @@ class UnreadReplies(Generic[Client]):
         if scarce and (unread or size > LARGE_REPLY_BYTES):
             return False
         return not unread or unread + size <= MAX_UNREAD_PER_CONNECTION
+
+    def admit_message(self, call: ServerCall, size: int, retry: Callable[[], None]) -> bool:
+        """True if a stream may send a message of this size now. Otherwise `retry_streams` calls `retry`.
+
+        One change may be sent to thousands of streams, so a limit for each stream is not enough.
+        """
+        if size <= SMALL_REPLY_BYTES or self.has_room(call, size):
+            return True
+        self._waiting[call] = retry
+        return False
+
+    def retry_streams(self) -> None:
+        """Let the streams that found no room try again. Call this regularly."""
+        waiting, self._waiting = self._waiting, {}
+        for call, retry in waiting.items():
+            if not call.over:
+                call.attempt(retry)
 
 
 def unread_bytes(connection: Connection[ServerCall]) -> int:

@@ -44,6 +44,9 @@ MAX_HELD_BYTES: Final = 256 << 10
 MAX_BODY_BYTES_TOTAL: Final = 64 << 20
 """Bytes of incomplete request bodies of all clients together."""
 
+MAX_REPLY_BYTES = 128 << 20
+"""Maximum size of a reply before its conversion to JSON, which needs three times as much memory."""
+
 MAX_IDLE_CONNECTIONS: Final = 16
 """Maximum number of unused connections in memory that are kept for later requests."""
 
@@ -146,7 +149,9 @@ class InMemoryConnection:
         self._loop: Final = asyncio.get_running_loop()
         self._now: Final = now
         self._is_scheduled = False
-        self.client: Final = ClientConnection("gateway", self._schedule_transfer, self._now())
+        self.client: Final = ClientConnection(
+            "gateway", self._schedule_transfer, self._now(), largest_message=MAX_REPLY_BYTES
+        )
         self.server: Final = ServerConnection(router, self._schedule_transfer, self._now(), max_message_bytes)
 
     def _schedule_transfer(self) -> None:

@@ -176,6 +176,14 @@ def answer(call: ServerCall, tally: Tally, result: bytes | Refusal) -> None:
         refuse(call, tally, result)
 
 
+def abort_all(calls: list[ServerCall], error: Exception) -> None:
+    """End the calls that share a state after an unexpected error in it. Without calls, the error stops the member."""
+    if not calls:
+        raise error
+    for call in calls:
+        call.abort(error)
+
+
 def malformed(error: DecodeError) -> Refusal:
     """The refusal of a request that can't be parsed, with grpc-go's text."""
     return Status.INTERNAL, f"grpc: error unmarshalling request: {error}"

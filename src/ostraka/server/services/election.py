@@ -33,7 +33,7 @@ from ostraka.translation.elections import (
     resign_response,
 )
 from ostraka.translation.locks import owner_query, queue_range
-from ostraka.translation.refusals import SERVER_STOPPED, TOO_LARGE, Refusal
+from ostraka.translation.refusals import SERVER_STOPPED, TOO_LARGE, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall
 
@@ -161,6 +161,9 @@ class Observer:
         if ask is None:
             return
         if self._name is None:
+            if not self._service.queue.reserve(self.call, len(ask.name)):
+                self.end(TOO_MANY_REQUESTS)
+                return
             self._name = ask.name
             user = self._service.member.access.identify_for_long(self.call)
             if isinstance(user, Caller):
@@ -239,12 +242,19 @@ class Observer:
         if self.call.unsent > MAX_UNREAD_BYTES:
             self._must_read = True
         elif (pair.key, pair.mod_revision) != self._last_sent:
+            member, size = self._service.member, len(pair.key) + len(pair.value)
+            if not member.unread.admit_message(self.call, size, self.on_drained):
+                self._must_read = True
+                return
             self._last_sent = pair.key, pair.mod_revision
-            self.call.send(leader_response(self._service.member.packer, revision, pair))
+            self.call.send(leader_response(member.packer, revision, pair))
+            if self.call.unsent:
+                member.unread.total += size
 
     def _close(self) -> None:
         self._ended = True
         self._service.member.forget_stream(self.call)
+        self._service.queue.release(self.call)
         if self._name is not None and (observers := self._service.observers.get(self._name)) is not None:
             observers.pop(self, None)
             if not observers:

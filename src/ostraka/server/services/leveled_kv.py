@@ -115,8 +115,11 @@ class LeveledKV:
                 call.abort(error)
             return
 
+        group = self.member.group
+        meta = group.meta
+
         def present() -> bytes:
-            return trailers
+            return trailers if group.meta is meta else self._present_trailers()  # A large value may be read later.
 
         for call, _ in reads:
             call.reply_trailers = present

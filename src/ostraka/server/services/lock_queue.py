@@ -44,7 +44,7 @@ from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
-from ostraka.server.services.calls import Tally, refuse
+from ostraka.server.services.calls import Tally, abort_all, refuse
 from ostraka.server.services.lease import new_id
 from ostraka.server.services.member import Member
 from ostraka.server.services.queue_index import ByQueue, QueueOrder
@@ -57,9 +57,14 @@ from ostraka.translation.locks import (
     queue_key,
     queue_range,
 )
-from ostraka.translation.refusals import SERVER_STOPPED
+from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
+
+MAX_WAITING_BYTES = 32 << 20
+"""Maximum size of the names and values of all waiting callers and observers. They take about five times as much."""
+SMALL_WAITER_BYTES: Final = 1 << 10
+"""A caller with a name and value up to this size is never refused because of others."""
 
 Settled = Callable[[Failure | OstrakaError | None], None]
 """Called once: with None when the caller owns the name, or with the reason why it never will."""
@@ -84,6 +89,8 @@ class LockQueue:
         # The waiting callers, by the key whose deletion they wait for.
         self._waiting: Final[dict[bytes, dict[LockWaiter, None]]] = {}
         self._names: Final[ByQueue[_Name]] = ByQueue()  # The names for which callers of this member have a key.
+        self._reserved: Final[dict[ServerCall, int]] = {}  # The sizes of large callers.
+        self._reserved_bytes = 0
         group.observers.append(self._applied)
         group.on_installed.append(self._installed)
         access.on_change.append(self._permissions_changed)
@@ -92,6 +99,18 @@ class LockQueue:
         """Refuse all waiting calls, since this member is about to stop."""
         for call in list(self.calls):
             call.stop()
+
+    def reserve(self, call: ServerCall, size: int) -> bool:
+        """Count the name and value of a call until `release`. Returns False if there is no room for them."""
+        if size > SMALL_WAITER_BYTES:
+            if self._reserved and self._reserved_bytes + size > MAX_WAITING_BYTES:
+                return False
+            self._reserved[call] = size
+            self._reserved_bytes += size
+        return True
+
+    def release(self, call: ServerCall) -> None:
+        self._reserved_bytes -= self._reserved.pop(call, 0)
 
     def query(self, query: Any) -> Any:
         """Read the applied state. Return None if it can't be read: then this member stops."""
@@ -131,13 +150,17 @@ class LockQueue:
                 self._names.remove(waiter.name)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if self._names:
+        if not self._names:
+            return
+        try:
             for change in outcome.changes:
                 for name in self._names.containing(change.key):
                     if name.order is not None:
                         name.order.apply(change)
                 if change.new is None:
                     self._check_soon(self._waiting.pop(change.key, ()))
+        except Exception as error:  # noqa: BLE001
+            abort_all([each.call for each in self.calls], error)  # Any order may be wrong. It ends with its waiters.
 
     def _installed(self) -> None:
         """Let all waiters check the queue again, since a snapshot has no list of changes."""
@@ -346,42 +369,47 @@ class LockCall:
         self._member: Final = member
         self._queue: Final = queue
         self._tally: Final = tally
-        self._call: Final = call
+        self.call: Final = call
         self._pack: Final = pack
         self._waiter: LockWaiter
 
     def acquire(self, name: bytes, lease: LeaseId, value: bytes) -> None:
         """Wait for the name."""
-        user = self._member.access.identify_for_long(self._call)
+        user = self._member.access.identify_for_long(self.call)
         if not isinstance(user, Caller):
-            refuse(self._call, self._tally, (Status.UNKNOWN, user[1]))
+            refuse(self.call, self._tally, (Status.UNKNOWN, user[1]))
             return
-        self._waiter = LockWaiter(self._queue, name, lease, value, self._settled, user, self._call.guarded)
+        if not self._queue.reserve(self.call, len(name) + len(value)):
+            refuse(self.call, self._tally, TOO_MANY_REQUESTS)
+            return
+        self._waiter = LockWaiter(self._queue, name, lease, value, self._settled, user, self.call.guarded)
         self._queue.calls[self] = None
-        self._call.on_cancel = self._cancelled
+        self.call.on_cancel = self._cancelled
         self._waiter.begin()
-        if self._call.inbox is not None:
-            self._call.inbox.answered()  # The caller may wait for long. Other large requests must not wait with it.
+        if self.call.inbox is not None:
+            self.call.inbox.answered()  # The caller may wait for long. Other large requests must not wait with it.
 
     def stop(self) -> None:
         """Refuse the call, since this member is about to stop."""
         del self._queue.calls[self]
         self._waiter.cancel()
-        refuse(self._call, self._tally, SERVER_STOPPED)
+        refuse(self.call, self._tally, SERVER_STOPPED)
 
     def _cancelled(self) -> None:
         """Give up: the client has cancelled the call, or its deadline has passed."""
         if self._queue.calls.pop(self, self) is None:
+            self._queue.release(self.call)
             self._tally.handled[Status.CANCELLED] += 1
             self._waiter.cancel()
 
     def _settled(self, result: Failure | OstrakaError | None) -> None:
         del self._queue.calls[self]
+        self._queue.release(self.call)
         if result is None:
             self._tally.handled[Status.OK] += 1
-            self._call.send(self._pack(self._member.packer, self._waiter))
-            self._call.finish(trailers=((FENCING_TOKEN, str(self._waiter.token)),))
+            self.call.send(self._pack(self._member.packer, self._waiter))
+            self.call.finish(trailers=((FENCING_TOKEN, str(self._waiter.token)),))
         elif isinstance(result, Failure):
-            refuse(self._call, self._tally, (Status.UNKNOWN, result.message))
+            refuse(self.call, self._tally, (Status.UNKNOWN, result.message))
         else:
-            refuse(self._call, self._tally, self._member.refusal(result))
+            refuse(self.call, self._tally, self._member.refusal(result))

@@ -224,6 +224,7 @@ class Member:
         if not self.has_leader:
             for call, end in list(self._leader_required.items()):
                 call.attempt(end, NO_LEADER)
+        self.unread.retry_streams()
         late = []
         for waiting, deadline in self.pending_calls.items():
             if deadline > now:

@@ -203,7 +203,7 @@ class MemberChange:
         return False
 
     def _retry_later(self) -> None:
-        self.host.clock.call_at(self.host.clock.now() + self.retry_interval, self._read_members)
+        self.host.clock.call_at(self.host.clock.now() + self.retry_interval, self.guarded(self._read_members))
 
 
 class MemberAdd(MemberChange):

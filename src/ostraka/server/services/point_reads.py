@@ -109,14 +109,14 @@ class PointReads:
         began = tally.now()
         found = member.query(ReadCurrent([key for _, key in reads]))
         now = tally.now()
-        member.count_ranges(now - began, found is not None, len(reads))
+        member.count_ranges(now - began, found is not None, len(reads if found is None else found[1]))
         if found is None:
             for call, _ in reads:
                 refuse(call, tally, SERVER_STOPPED)
             return
         revision, rows = found
         header = member.packer.header(revision)
-        for (call, key), row in zip(reads, rows, strict=True):
+        for (call, key), row in zip(reads, rows, strict=False):
             if row is None:
                 finish(call, tally, header, False, now)
             elif len(row) <= LARGE_REPLY_BYTES:
@@ -126,6 +126,8 @@ class PointReads:
             else:
                 finish(call, tally, pack_found_key(decode_pair(row), header))
                 note_long_reply(call)
+        for call, key in reads[len(rows) :]:
+            self._ranges.read_now(call, tally, Range(key))
 
     def _answer_batch(
         self, head: RequestHead, messages: Sequence[bytes], room: int, arrived: Instant
@@ -159,7 +161,7 @@ class PointReads:
         header, cache = member.packer.header(revision), self._cache
         replies = [header if row is None else header + (cache.get(row) or self._pack(row)) for row in rows]
         sizes = [len(reply) for reply in replies]
-        if sum(sizes) > room or max(sizes) > SMALL_REPLY_BYTES:
+        if len(rows) < len(keys) or sum(sizes) > room or max(sizes) > SMALL_REPLY_BYTES:
             return None
         tally.started += len(replies)
         tally.handled[0] += len(replies)

@@ -6,12 +6,15 @@ reads hold such a view at the same time. Other long reads wait until one of thes
 
 The clients are served in rotation. A client gets no further long reply until it has read the previous one. So the
 server holds at most one such reply for each client, and further requests cost almost nothing until the client reads.
+All reads share one `ReadMemory`, until their replies are sent. A read that finds it full waits, and starts again.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from io import BytesIO
 from typing import Final
 
 import msgspec
@@ -29,14 +32,16 @@ from ostraka.database.mvcc import (
     revision_error,
     rows_at_revision,
 )
-from ostraka.errors import StorageError
+from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.model.machine import TableView
 from ostraka.node.reads import Ready
 from ostraka.server.auth.access import AccessControl
+from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
 from ostraka.server.services.calls import PendingCall, Tally, answer, refuse
 from ostraka.server.services.member import Member
 from ostraka.server.services.range_counts import RangeCounts
+from ostraka.sharding.read_memory import MAX_READ_BYTES, SMALL_READ_BYTES, Share
 from ostraka.storage.backing import Pair, Pinned
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.connection import Connection
@@ -74,12 +79,9 @@ MAX_PINNED_READS: Final = 8
 MAX_PAGES_BETWEEN: Final = 8
 """Maximum number of pages whose keys are read to find the count of a later page. More members than this are rare."""
 
-MAX_VALUE_BYTES: Final = 256 << 20
-"""Maximum size of the keys and values in the reply to one range read, in bytes."""
-
 RANGE_TOO_LARGE: Final[Refusal] = (
     Status.RESOURCE_EXHAUSTED,
-    f"ostraka: this range has more than {MAX_VALUE_BYTES >> 20} MiB of values: ask with a limit and without an order, "
+    f"ostraka: this range has more than {MAX_READ_BYTES >> 20} MiB of values: ask with a limit and without an order, "
     "and continue after the last key",
 )
 
@@ -162,8 +164,7 @@ class RangeReader:
             self._do_pieces()
         elif (self._new_reads or self._long_reads) and not self._check_is_due:
             self._check_is_due = True
-            clock = self.member.host.clock
-            clock.call_at(clock.now() + CLIENT_CHECK_INTERVAL, self._check_clients)
+            self._check_later(self._check_clients)
 
     def _check_clients(self) -> None:
         self._check_is_due = False
@@ -198,19 +199,42 @@ class RangeReader:
     def _wait_for_client(self, reading: _RangeRead) -> None:
         """Pause a streamed read until its client has read all sent parts. A paused read holds no view of the state."""
 
-        def go_on() -> None:
-            self._long_reads.add(reading)
-            if not self._turn_is_due:
-                self._begin_turn()
-
         reading.restart()
-        reading.call.on_drained = go_on
+        reading.call.on_drained = partial(self._resume, reading)
+
+    def _wait_for_memory(self, reading: _RangeRead) -> None:
+        """Pause a read until the other large ones have ended. If it started again at once, none might ever end."""
+        if reading.call.over:
+            return
+        if self.member.host.read_memory.is_scarce:
+            self._check_later(partial(self._wait_for_memory, reading))
+        else:
+            self._resume(reading)
+
+    def _resume(self, reading: _RangeRead) -> None:
+        self._long_reads.add(reading)
+        if not self._turn_is_due:
+            self._begin_turn()
+
+    def _release_when_sent(self, call: ServerCall, share: Share) -> None:
+        if share.used > SMALL_READ_BYTES and call.unsent and not call.connection.closed:
+            self._check_later(partial(self._release_when_sent, call, share))
+        else:
+            share.clear()
+
+    def _check_later(self, check: Callable[[], None]) -> None:
+        clock = self.member.host.clock
+        clock.call_at(clock.now() + CLIENT_CHECK_INTERVAL, check)
 
     def _do_piece(self, reading: _RangeRead, unfinished: Callable[[_RangeRead], None]) -> None:
         clock = self.member.host.clock
         began = clock.now()
         try:
             has_more = reading.do_piece()
+        except Overloaded:
+            has_more = False
+            reading.restart()
+            self._wait_for_memory(reading)
         except Exception as error:  # noqa: BLE001
             has_more = False
             reading.cancel()
@@ -220,6 +244,8 @@ class RangeReader:
                 self._wait_for_client(reading)
             else:
                 unfinished(reading)
+        else:
+            self._release_when_sent(reading.call, reading.share)
         took = clock.now() - began
         self._time_used += took
         reading.took += took
@@ -309,6 +335,7 @@ class _RangeRead:
         self.took: Duration = 0  # The time of all its pieces.
         self.succeeded: bool | None = None  # None until the read has a result.
         self.call: Final = call
+        self.share: Final = Share(reader.member.host.read_memory)
         self._member: Final = reader.member
         self._counts: Final = reader.counts
         self.tally: Final = tally
@@ -316,7 +343,7 @@ class _RangeRead:
         self._pieces = self._read()
 
     def do_piece(self) -> bool:
-        """Do one piece of the read. Returns False if the read is finished."""
+        """Do one piece of the read. Returns False if the read is finished. Raises as `Share.add`."""
         self.cost = CALL_COST
         if self.call.over:
             self.cancel()
@@ -351,11 +378,12 @@ class _RangeRead:
     def cancel(self) -> None:
         """Release the view of the state, since the client has stopped waiting."""
         self._pieces.close()
+        self.share.clear()
 
     def restart(self) -> None:
         """Release the view of the state. The next piece of this read is the first one again."""
         self.sent = 0
-        self._pieces.close()
+        self.cancel()
         self._pieces = self._read()
 
     def _read(self) -> Generator[None, None, bytes | Refusal]:
@@ -389,14 +417,20 @@ class _RangeRead:
         self.cost += min(found.count if counted is None else len(found.kvs), ROWS_PER_TURN)
         self._counts.remember(query, found)
         # The fields of a Protobuf message may come in any order. Here the count comes before most of the keys.
-        pairs = found.kvs
-        end = _part_end(pairs, 0)
-        parts = [member.packer.range_response(found.revision, pairs[:end], found.more, found.count)]
-        while end < len(pairs):
+        pairs = deque(found.kvs)
+        first = member.packer.range_response(found.revision, _take_part(pairs), found.more, found.count)
+        if not pairs:
+            return first
+        found = RangeDone(revision)  # So each pair is freed once it is packed.
+        reply = BytesIO()  # Unlike `join`, it needs no second copy.
+        released = reply.write(first)
+        while pairs:
             yield
-            start, end = end, _part_end(pairs, end)
-            parts.append(pack_more_keys(pairs[start:end]))
-        return b"".join(parts)
+            reply.write(pack_more_keys(_take_part(pairs)))
+            if reply.tell() > released + MAX_UNUSED_BYTES:  # The reply is one block, which can't reuse the freed ones.
+                released = reply.tell()
+                release_unused_memory()
+        return reply.getvalue()
 
     def _count(self, query: Range, is_needed: bool) -> Generator[None, None, tuple[DatabaseStatus | None, int | None]]:
         """The present status of the store, and the number of keys in the range of this query.
@@ -447,7 +481,7 @@ class _RangeRead:
             except StopIteration as end:
                 found: RangeDone | Failure = end.value
                 return found
-            if size > MAX_VALUE_BYTES:
+            if not self.share.add(size - self.share.used):
                 return RANGE_TOO_LARGE
             if clock.now() >= until:
                 yield
@@ -565,13 +599,14 @@ class _TxnRead(_RangeRead):
         return self._run()
 
 
-def _part_end(pairs: Sequence[KeyValue], start: int) -> int:
-    """The end of the next group of pairs, which are packed in one piece. The group begins at `start`."""
+def _take_part(pairs: deque[KeyValue]) -> list[KeyValue]:
+    """Remove and return the first pairs, as many as are packed in one piece."""
+    part: list[KeyValue] = []
     left = KEYS_PER_PART
-    while left > 0 and start < len(pairs):
-        left -= 1 + len(pairs[start].value) // BYTES_PER_ROW_COST
-        start += 1
-    return start
+    while left > 0 and pairs:
+        part.append(pair := pairs.popleft())
+        left -= 1 + (len(pair.key) + len(pair.value)) // BYTES_PER_ROW_COST
+    return part
 
 
 class _PinnedTable:

@@ -40,7 +40,7 @@ from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.clock import Timer
 from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
-from ostraka.server.services.calls import parse_message, refuse
+from ostraka.server.services.calls import abort_all, parse_message, refuse
 from ostraka.server.services.member import Member
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
@@ -118,12 +118,23 @@ class Watch:
 
     def _turn(self) -> None:
         self._turn_is_due = False
-        if self.member.failed is None and self.watchers.turn():
-            self.schedule()
+        try:
+            if self.member.failed is None and self.watchers.turn():
+                self.schedule()
+        except Exception as error:  # noqa: BLE001
+            self._abort_streams(error)
+
+    def _abort_streams(self, error: Exception) -> None:
+        """Any watch may have missed events after an unexpected error, so all streams end. Clients resume them."""
+        abort_all([stream.call for stream in self.streams], error)
+        self.watchers.replace_state(self._revision())
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.changes:
-            self.watchers.add_changes(outcome.changes)
+            try:
+                self.watchers.add_changes(outcome.changes)
+            except Exception as error:  # noqa: BLE001
+                self._abort_streams(error)
             self.schedule()
         if outcome.notices and any(isinstance(each, RaiseRevision) for each in outcome.notices):
             self._installed()  # The revision has risen without a change.
@@ -372,6 +383,8 @@ class WatchStream:
         start = header + pack_watch_id(watcher.id)
         size = len(start) + len(packed)
         if call.unsent and (self.full or size > MAX_QUEUED_RESPONSE_BYTES):
+            return None
+        if not self._member.unread.admit_message(call, size, self.on_drained):
             return None
         watcher.quiet = False
         self._service.events_sent += len(batch.changes)

@@ -181,6 +181,20 @@ def test_large_deletions_wait_for_the_end_of_earlier_ones(monkeypatch):
     assert group.do(commands[2]).response.deleted == 1
 
 
+@pytest.mark.parametrize("is_commit", [False, True])
+def test_large_deletions_in_several_groups_share_the_memory_of_their_member(keyspace, is_commit, monkeypatch):
+    for name in b"abxy":
+        do(keyspace, Put(bytes([name]) + LARGE))
+    monkeypatch.setattr(read_memory, "SMALL_READ_BYTES", 500_000)
+    gateway, deletion = keyspace.gateway, DeleteRange(b"a", b"z")
+    monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 5_000_000)
+    other = gateway.commit(0, (), (deletion,), b"request") if is_commit else gateway.execute(deletion)
+    with pytest.raises(Overloaded):
+        keyspace.finish(keyspace.start(gateway.execute(DeleteRange(b"0", b"z"))), keyspace.start(other))
+    keyspace.advance(SECOND)
+    assert count(keyspace) == 0
+
+
 @pytest.mark.parametrize("last", [b"d", b"z"], ids=["one group", "two groups"])
 def test_the_values_that_puts_keep_are_limited_like_deleted_keys(keyspace, last, monkeypatch):
     monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 50_000)

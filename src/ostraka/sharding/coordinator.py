@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from ostraka.database import results
 from ostraka.database.commands import (
@@ -91,6 +91,11 @@ from ostraka.sharding.recovery import propose, recover, wait_for_holder
 from ostraka.sharding.routing import owner_of_all, parts_by_owner
 from ostraka.sharding.sorted_keys import SortedKeys
 from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Together, Work
+
+T = TypeVar("T")
+
+WRITE_MEMORY_FACTOR: Final = 8
+"""Writes count with this multiple of their size for the memory of requests, since each step makes copies of them."""
 
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
@@ -228,8 +233,8 @@ class Gateway:
         if not writes:
             return with_revision(response, snapshot.timestamp)
         txn = self._new_txn(snapshot.timestamp)
-        reply = yield from self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, read, writes))
-        return _result(response, reply)
+        attempt = self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, read, writes))
+        return _result(response, (yield from _with_room_for(writes, attempt, share)))
 
     def commit(
         self,
@@ -299,7 +304,10 @@ class Gateway:
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self.ledger)
                     return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
-            done = yield from self._commit(snapshot, start, locked, changes, request, first_start)
+            commit = self._commit(snapshot, start, locked, changes, request, first_start)
+            if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
+                commit = self._memory.run(partial(_with_room_for, changes, commit))
+            done = yield from commit
             timestamp = done.timestamp
             return done
         finally:
@@ -619,6 +627,12 @@ class Gateway:
         finally:
             outcomes = self._ended.pop(group)
         yield from propose(group, Resolve(tuple(outcomes)), persistent=True)
+
+
+def _with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[T]:
+    """Run a work that commits these writes. Raises Overloaded if other requests use the memory that they need."""
+    share.add(WRITE_MEMORY_FACTOR * sum([overlay.intent_size(write) for write in writes]))
+    return (yield from work)
 
 
 def _result(response: Response, reply: Reply) -> Reply:

@@ -15,6 +15,7 @@ from ostraka.database.watch_index import Interval, WatchIndex
 from ostraka.model.machine import Table
 from ostraka.sharding.commands import KeyRange, Timestamp, TxnId, Write, encode
 from ostraka.sharding.machine import encode_txn, txn_of
+from ostraka.sharding.overlay import intent_size
 from ostraka.sharding.rows import PreparedTxn
 from ostraka.sharding.sorted_keys import SortedKeys
 
@@ -82,10 +83,9 @@ class Locks:
         """All transactions with locks, the oldest first."""
         return tuple(sorted(self._prepared))
 
-    def intent_bytes(self, key_bytes: int) -> int:
-        """The size of all prepared writes. `key_bytes`: the size that each counts besides its key and value."""
-        writes = (write for prepared in self._prepared.values() for write in prepared.writes)
-        return sum(key_bytes + len(write.key) + len(write.value or b"") for write in writes)
+    def intent_bytes(self) -> int:
+        """The size of all prepared writes."""
+        return sum([intent_size(write) for prepared in self._prepared.values() for write in prepared.writes])
 
     def holders_in(self, keys: KeyRange) -> tuple[TxnId, ...]:
         """The transactions with locks on keys of this range, the oldest first."""

@@ -8,7 +8,7 @@ from typing import Final
 
 from ostraka.database.commands import Code, Failure
 from ostraka.model.machine import TableView
-from ostraka.sharding.commands import KeyRange
+from ostraka.sharding.commands import KeyRange, Write
 from ostraka.sharding.sorted_keys import SortedKeys
 
 MAX_DELETED_BYTES = 16 << 20
@@ -28,6 +28,11 @@ KEPT_VALUES_TOO_LARGE: Final = Failure(
     f"ostraka: the puts with ignore_value would write more than {MAX_DELETED_BYTES >> 20} MiB again: divide the "
     "transaction; nothing was done",
 )
+
+
+def intent_size(write: Write) -> int:
+    """The size that a write counts for the limits."""
+    return DELETED_KEY_BYTES + len(write.key) + len(write.value or b"")
 
 
 class TooManyDeletions(Exception):

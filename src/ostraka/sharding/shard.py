@@ -84,7 +84,7 @@ from ostraka.sharding.execution import as_txn, execute, is_plain, response_to, w
 from ostraka.sharding.holdings import LOCKABLE, READABLE, Holdings
 from ostraka.sharding.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.machine import AgingRows, GroupMachine, encode_txn
-from ostraka.sharding.overlay import DELETED_KEY_BYTES, Overlay
+from ostraka.sharding.overlay import Overlay
 from ostraka.sharding.range_copy import is_valid, load_versions, newest_rows, read_versions
 from ostraka.sharding.rows import PreparedTxn, ShardState
 
@@ -317,7 +317,7 @@ class Shard(GroupMachine):
         size = overlay.deleted_bytes + overlay.kept_bytes
         self._deleted_bytes += size
         is_large = strict and size > SMALL_DELETION_BYTES and not isinstance(done, Failure)
-        if is_large and self._locks.intent_bytes(DELETED_KEY_BYTES) > MAX_ENTRY_DELETED_BYTES:
+        if is_large and self._locks.intent_bytes() > MAX_ENTRY_DELETED_BYTES:
             return error_messages.TOO_MANY_REQUESTS, (), ()
         written = {write.key for write in writes}
         reads = tuple([keys for keys in overlay.reads if not (is_one_key(keys) and keys.start in written)])

@@ -727,3 +727,11 @@ def test_a_raised_revision_stays_far_below_that_of_undecided_writes():
     assert world.end(path, etcd.KeyspaceRaiseRequest(name="orders", revision=1 << 61)).HasField("header")
     first, second = [world.sharded(PUT, etcd.PutRequest(key=b"k", prev_kv=True)) for _ in range(2)]
     assert second.prev_kv.mod_revision == first.header.revision > 1 << 61
+
+
+def test_keyspaces_are_listed_without_a_quorum_at_the_level_eventual():
+    world = ShardedWorld()
+    world.group.read_index = lambda ready: None
+    eventual = {"ostraka-consistency": "eventual"}
+    listed = world.end("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest(), **eventual)
+    assert listed.HasField("header")

@@ -31,6 +31,7 @@ from ostraka.errors import (
     Unauthenticated,
     Unavailable,
 )
+from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Instant
 from ostraka.transport.http2.errors import Status
 
@@ -267,7 +268,8 @@ class Calls:
             return
         try:
             left = max(deadline - self.loop.time(), FIRST_RETRY_PAUSE)
-            await self.unary(KEYSPACES, etcd.KeyspaceListRequest(), left, writes=False)
+            level = ((CONSISTENCY, Consistency.EVENTUAL.value),)  # The real call may need no quorum.
+            await self.unary(KEYSPACES, etcd.KeyspaceListRequest(), left, writes=False, metadata=level)
         except NotSupported as error:
             raise NotSupported(
                 f"{error}: nothing was done, since this server has no sharded keyspaces; omit keyspace to use its keys"

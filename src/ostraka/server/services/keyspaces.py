@@ -25,11 +25,13 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
 from ostraka.errors import OstrakaError, Refused
+from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.requests import Request
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.services.calls import (
     PendingCall,
     Tally,
+    answer,
     finish,
     linearizable_handler,
     parse_request,
@@ -83,12 +85,14 @@ class Keyspaces:
         self.member: Final = member
         self._create: Final = member.tally(f"{_SERVICE}/Create")
         self._delete: Final = member.tally(f"{_SERVICE}/Delete")
+        self._list: Final = member.tally(f"{_SERVICE}/List")
+        self._list_newest: Final = linearizable_handler(member, self._list.path, etcd.KeyspaceListRequest, self.list)
 
     def register(self, router: Router) -> None:
-        member, path = self.member, f"{_SERVICE}/List"
+        member = self.member
         router.unary(self._create.path, when_available(member, self._is_too_early, self.create))
         router.unary(self._delete.path, self.delete)
-        router.unary(path, linearizable_handler(member, path, etcd.KeyspaceListRequest, self.list))
+        router.unary(self._list.path, self._serve_list)
         for name, kind, work_of, pack in (
             ("Describe", etcd.KeyspaceDescribeRequest, lambda gateway, ask: gateway.snapshot(), _description),
             ("Split", etcd.KeyspaceSplitRequest, _split, _changed),
@@ -133,6 +137,15 @@ class Keyspaces:
             self.member.group.read_index(
                 partial(call.attempt, _Delete(self.member, self._delete, call).begin, ask.name)
             )
+
+    def _serve_list(self, call: ServerCall, message: bytes) -> None:
+        """List the keyspaces after a read index, or at once at the level eventual."""
+        if call.head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL:
+            self._list_newest(call, message)
+            return
+        ask = parse_request(self.member, self._list, call, etcd.KeyspaceListRequest, message, learner=True)
+        if ask is not None:
+            answer(call, self._list, self.list(call, ask))
 
     def list(self, call: ServerCall, ask: Any) -> bytes | Refusal:
         """List the sharded keyspaces by name."""

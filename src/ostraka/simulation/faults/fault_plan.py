@@ -81,7 +81,12 @@ STANDARD_FAULTS: Final = {name_of(kind): kind for kind in (*COMMON_FAULTS, *STOR
 BYZANTINE_FAULTS: Final[tuple[type[Fault], ...]] = (*TRAITOR_FAULTS, SignedLies, FaultyClients)
 """Byzantine faults. They require an engine like PBFT, and a cluster of four members or more."""
 
-MIX_FAULTS: Final[tuple[type[Fault], ...]] = (link_faults.DelayedRequests, link_faults.Lags, data_loss.OlderDisks)
+MIX_FAULTS: Final[tuple[type[Fault], ...]] = (
+    link_faults.DelayedRequests,
+    link_faults.Lags,
+    faults.Outages,
+    data_loss.OlderDisks,
+)
 """Faults that only the workload `mix` draws."""
 
 FAULTS_BY_NAME: Final = STANDARD_FAULTS | {name_of(kind): kind for kind in (*BYZANTINE_FAULTS, *MIX_FAULTS)}

@@ -274,6 +274,24 @@ class Pauses(RecurringFault):
         world.pause(self._pick(world.nodes), self._between(20 * MILLISECOND, 400 * MILLISECOND))
 
 
+class Outages(RecurringFault):
+    name = "a member is paused or cut off for longer than the timeouts of requests"
+    mean_interval = 4 * SECOND
+
+    def inject(self, world: World) -> None:
+        node, lasting = self._pick(world.nodes), self._between(SECOND, 3 * SECOND)
+        if self._dice.getrandbits(1):
+            world.pause(node, lasting)
+        else:
+            links = [(a, b) for a in world.nodes for b in world.nodes if a != b and node in (a, b)]
+            world.network.cut(links)
+            world.at(world.now + lasting, partial(world.network.heal, links))
+
+    def end(self, world: World) -> None:
+        super().end(world)
+        world.network.heal()
+
+
 class LeadershipTransfers(RecurringFault):
     name = "a leader is asked to transfer leadership"
     mean_interval = 800 * MILLISECOND

@@ -53,7 +53,7 @@ class Mix(Programs):
         self._actions: Final = [each.draw_actions(dice) for each in self._keyspaces]  # The calls of each feature.
         if self._buckets is not None:
             self._actions.append(self._buckets.draw_actions(dice))
-        self._timeout: Final = pick(dice, (0.6, 1.0, 1.5))
+        self._timeout: Final = pick(dice, (0.6, 1.0, 1.5, 5.0))
         self._called = 0
         self._is_calling = False
         self.client_faults = tuple(each for each in CLIENT_FAULTS if roll(dice, 2))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -15,7 +16,7 @@ from ostraka.client import BucketSession
 from ostraka.client.buckets import AsyncRegister
 from ostraka.errors import NotExecuted
 from ostraka.model.buckets import ValueType
-from ostraka.model.ids import SECOND, Dice, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
 from ostraka.simulation.workloads.buckets import BucketClients, assert_none, bucket_of, operations_of
 from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
 
@@ -34,6 +35,8 @@ TYPES: Final = {
 """The type of each bucket, by its name. A run has some of them."""
 
 _SERVICE: Final = "/ostraka.v1.Buckets"
+_WITH_ENTRY_PER_WRITE: Final = ("carts", "users", "titles", "states")
+INSPECTION_INTERVAL: Final[Duration] = 100 * MILLISECOND
 KEYS_PER_BUCKET: Final = 3
 BASE: Final = 4
 DIGITS: Final = 26
@@ -65,10 +68,31 @@ class BucketCalls(BucketClients):
         self.replicas = min(pick(dice, (2, 3, 3)), len(world.nodes))
         self._callers: Final[WeakKeyDictionary[Caller, Memory]] = WeakKeyDictionary()
         self._sessions: Final[set[int]] = set()  # The processes that have one.
+        self._writes: Final[Counter[int]] = Counter()  # The most entries that one row has had for each element.
         self._additions: Final[list[str]] = []  # The names of all additions to plain counters.
 
     def begin(self) -> None:
         self._create_buckets()
+        self._find_effects()
+
+    def _find_effects(self) -> None:
+        """Report the writes in the rows of all replicas, again and again.
+
+        Reads can't show that an element was written twice. But its row has an entry for each write, until a removal.
+        """
+        world = self._world
+        for buckets in filter(None, map(self._buckets, world.nodes)):
+            for key in self.keys:
+                bucket = buckets.get(bucket_of(key)) if bucket_of(key) in _WITH_ENTRY_PER_WRITE else None
+                row = bucket and buckets.driver and buckets.driver.replica.data.row(bucket.number, key.encode())
+                writes: Counter[int] = Counter()
+                for place, _, content in row.cell.entries if row else ():
+                    element = int(content if isinstance(content, bytes) else place[-1])
+                    writes[element] += 1
+                    if writes[element] > self._writes[element]:
+                        self._writes[element] += 1
+                        world.judge.effects.took_effect(f"the write of {element}", f"in {key} at {world.now}")
+        world.at(world.now + INSPECTION_INTERVAL, self._find_effects)
 
     def draw_actions(self, dice: Dice) -> list[Action]:
         """The calls of a run."""
@@ -154,7 +178,7 @@ class BucketCalls(BucketClients):
         seen = memory.seen.get(key, ())
         if not seen or roll(caller.dice, 2):
             element = self._element()
-            with self._calling(caller, "add", key, element):
+            with self._calling(caller, "add", key, element, f"the write of {element}"):
                 await value.add(str(element))
             memory.seen[key] = (*seen, element)
         elif roll(caller.dice, 4):
@@ -172,7 +196,7 @@ class BucketCalls(BucketClients):
             await self._read_key(caller, key)
         value, seen, element = self._value(caller, key), self._memory(caller).seen[key], self._element()
         with self._recording(caller, self._new_client(), "remove", (key, seen)):  # noqa: SIM117
-            with self._calling(caller, "add", key, element):
+            with self._calling(caller, "add", key, element, f"the write of {element}"):
                 await value.assign(str(element))
         self._memory(caller).seen[key] = (element,)
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from ostraka.checkers.history import operations
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.model.ids import Dice, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
@@ -23,7 +23,7 @@ from ostraka.simulation.cluster.client_process import ClientProcess
 from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.upgrades import Upgrades
-from ostraka.simulation.judges.keyspaces import DEFAULT, KeyspaceJudge
+from ostraka.simulation.judges.keyspaces import DEFAULT, NEVER, KeyspaceJudge
 from ostraka.simulation.workloads.mix.buckets import BucketCalls
 from ostraka.simulation.workloads.mix.caller import Action, Caller, Clients, pick
 from ostraka.simulation.workloads.mix.keyspaces import DefaultCalls, KeyspaceCalls, ShardedCalls
@@ -53,9 +53,15 @@ class Mix(Programs):
         self._actions: Final = [each.draw_actions(dice) for each in self._keyspaces]  # The calls of each feature.
         if self._buckets is not None:
             self._actions.append(self._buckets.draw_actions(dice))
+        # The time after the set-up from which each kind of call is made. So some meet a cluster with a long history.
+        self._begins: Final = {
+            action: 0 if action == actions[0] or roll(dice, 2) else roll(dice, self.min_fault_duration * 3 // 4)
+            for actions in self._actions
+            for action in actions
+        }
         self._timeout: Final = pick(dice, (0.6, 1.0, 1.5, 5.0))
         self._called = 0
-        self._is_calling = False
+        self._set_up_at: Instant = NEVER
         self.client_faults = tuple(each for each in CLIENT_FAULTS if roll(dice, 2))
         processes = 2 + roll(dice, 3)
         self.processes = min(processes, world.scenario.clients or processes)
@@ -85,7 +91,7 @@ class Mix(Programs):
             self._insist(keyspace.create, "keyspaces were created")
         if self._buckets is not None:
             self._buckets.set_up()
-        self._is_calling = True
+        self._set_up_at = self.world.now
 
     # During the faults.
 
@@ -101,7 +107,7 @@ class Mix(Programs):
                     if roll(self.dice, 4) == 0:
                         del idle[:1]  # Callers come and go, with their sessions and their members.
                     tasks = [each for each in tasks if not each.done()]
-                    if self._is_calling and not self.world.faults_ended:
+                    if self._set_up_at != NEVER and not self.world.faults_ended:
                         node = 0 if roll(self.dice, 3) else pick(self.dice, self.world.nodes)
                         caller = idle.pop(0) if idle else Caller(self.world, f"program {number}", clients, node)
                         tasks.append(asyncio.create_task(self._call(caller)))
@@ -115,7 +121,7 @@ class Mix(Programs):
     async def _call(self, caller: Caller) -> Caller:
         """Make a few calls to one feature without a pause."""
         dice, world = self.dice, self.world
-        actions = pick(dice, self._actions)
+        actions = [each for each in pick(dice, self._actions) if self._set_up_at + self._begins[each] <= world.now]
         for _ in range(pick(dice, (1, 1, 2, 3))):
             if world.allows_call(self._called):
                 self._next_call(caller)

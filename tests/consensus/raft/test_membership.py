@@ -246,6 +246,22 @@ def test_a_learner_that_is_not_in_sync_is_not_promoted_by_command() -> None:
     assert members_appended(lone) == [Members((1, 2, 3, 4))]
 
 
+def test_a_leader_that_is_a_learner_can_be_promoted() -> None:
+    """A voter that became a learner in an uncommitted entry may still be elected."""
+    lone = Lone()
+    lone.receive(2, Append(1, ORIGIN, (configuration(1, 1, Members((2, 3), (1,))),), 0, 0))
+    lone.campaign()
+    lone.receive(3, PreVote(2, True))
+    lone.save()
+    for voter in (2, 3):
+        lone.receive(voter, Vote(2, True))
+    assert lone.replica.status().role == "leader"
+    lone.do(ChangeMembers(7, THREE))
+    assert not lone.all(Rejected)
+    committed(lone, 2, 3)
+    assert lone.replica.members == THREE
+
+
 def test_a_removed_member_refuses_requests_at_once() -> None:
     """No member would answer a removed replica, so it refuses waiting and later requests at once."""
     lone = Lone(members=THREE)

@@ -133,7 +133,7 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
         return Why.CHANGING
     if base is not None and normalized(base) != normalized(replica.members):
         return Why.CHANGED
-    promoted = sorted(set(change.target.voters) & set(replica.members.learners))
+    promoted = sorted((set(change.target.voters) & set(replica.members.learners)) - {replica.id})
     timeout, last = replica.settings.election_timeout, replica.log.last.index
     learners = [role.progress[node] for node in promoted]
     if any(lags(learner.match, last, replica.now - learner.last_contact, timeout) for learner in learners):

@@ -203,8 +203,7 @@ class Judge:
             self._log_recorder.observe(node, group.engine)
         for observe in self.on_turn:
             observe(node)
-        host = world.members[node].host
-        if world.damage_limits.check_recovered(node, host.groups.values() if host is not None else [group]):
+        if node in world.damage_limits.damaged and self._has_recovered(node):
             world.counts["damage repaired"] += 1
         now = (*self._engine_judge.state(group.engine), group.applied)
         if now == self._seen.get(node):
@@ -225,6 +224,17 @@ class Judge:
             world.counts["an election"] += 1
             if world.workload.under_way():
                 world.counts["an election under load"] += 1
+
+    def _has_recovered(self, node: NodeId) -> bool:
+        """True once, when a damaged node has recovered. After the loss of its table, it opens its keyspaces late."""
+        member = self._world.members[node]
+        if (
+            member.host is None
+            or member.keyspaces is None
+            or len(member.keyspaces.open()) < len(member.keyspaces.known())
+        ):
+            return False
+        return self._world.damage_limits.check_recovered(node, member.host.groups.values())
 
     def compare_tables(self) -> None:
         """Check that all nodes have equal tables. All nodes must have executed the same entries."""

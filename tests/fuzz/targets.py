@@ -128,7 +128,7 @@ def pieces(data: bytes) -> None:
     assert isinstance(asked, wire.AskChunk)
     for after, pairs in ((None, msgspec.msgpack.encode([(b"", listed)])), (b"h", data)):
         piece = wire.Chunk(asked.group, asked.pull, after, pairs, google_crc32c.value(pairs), after is not None)
-        follower.host.received(1, wire.encode(piece))
+        follower.host.links.received(1, wire.encode(piece))
     follower.clock.advance(60 * SECOND)
     ended = [event.ok for event in follower.happened(events.SnapshotFetched)]  # type: ignore[attr-defined]
     assert ended == [False], "the transfer must fail, and the engine must learn this"

@@ -223,6 +223,7 @@ class Scene:
         store: MemoryStore | None = None,
         members: Members = MEMBERS,
         can_recover_log: bool = True,
+        largest_row: int = 0,
         **upkeep: int,
     ) -> None:
         self.clock = ManualClock()
@@ -242,6 +243,7 @@ class Scene:
             dice=random.Random(1),
             addresses={member: f"http://{member}" for member in members.voters},
             upkeep=FlushPolicy(**upkeep),
+            largest_row=largest_row,
             say=self.said.append,
             on_failure=self.failures.append,
         )
@@ -259,7 +261,7 @@ class Scene:
     def does(self, *effects: Effect) -> None:
         """Let the engine's next step, which happens now, return these effects."""
         self.engine.script.append(list(effects))
-        self.host.schedule(self.group)
+        self.host.turns.schedule(self.group)
         self.clock.run()
 
     def happened(self, kind: type) -> list[Event]:

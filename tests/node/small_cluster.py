@@ -83,7 +83,7 @@ class Network:
         self.cluster, self.node, self.members, self.receiver = cluster, node, {}, None
 
     def start(self, receiver):
-        self.receiver = receiver
+        self.receiver, self.connected = receiver, receiver._host.connected
         self.cluster.networks[self.node] = self
 
     def connect(self, members, configured=0):
@@ -91,15 +91,15 @@ class Network:
         for other in self.cluster.networks.values():
             linked = other is not self and self.node in other.members and other.node in members
             for one, peer in ((self, other.node), (other, self.node)):
-                if linked and peer not in one.receiver.links:
+                if linked and peer not in one.connected:
                     one.receiver.link_up(peer)
-                elif not linked and peer in one.receiver.links:
+                elif not linked and peer in one.connected:
                     one.receiver.link_down(peer)
 
     def send(self, to, frame, channel=Channel.CONSENSUS):
         def arrive():
             other = self.cluster.networks.get(to)
-            if other is not None and self.node in other.receiver.links:
+            if other is not None and self.node in other.connected:
                 other.receiver.received(self.node, frame)
 
         self.cluster.loop.call_at(self.cluster.loop.time + MILLISECOND // 20, arrive)
@@ -159,7 +159,7 @@ class Cluster:
         node.disk.process_ended = True
         del self.networks[number]
         for other in self.networks.values():
-            if number in other.receiver.links:
+            if number in other.connected:
                 other.receiver.link_down(number)
         node.host.stop()
         node.store.crash()
@@ -169,7 +169,7 @@ class Cluster:
         """Cut the connections of a running node."""
         network = self.networks.pop(number)
         self.cut_off[number] = network
-        for peer in sorted(network.receiver.links):
+        for peer in sorted(network.connected):
             network.receiver.link_down(peer)
             self.networks[peer].receiver.link_down(number)
 

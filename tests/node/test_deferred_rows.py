@@ -66,7 +66,7 @@ def test_a_snapshot_for_another_member_has_the_newest_rows():
     for _ in range(30):
         cluster.do(c.DeleteRange(b"none"))
     for node in cluster.nodes.values():
-        node.host.flush(lambda: None)  # The logs are then compacted, so they can't fill an empty table.
+        node.host.flusher.flush(lambda: None)  # The logs are then compacted, so they can't fill an empty table.
     number = defer(cluster).number % 3 + 1
     node = cluster.start(number, cluster.kill(number).disk.files)
     cluster.until(lambda: stored_descriptor(node.store.table(DESCRIPTORS), DEFAULT_GROUP).generation)
@@ -80,7 +80,7 @@ def test_a_flush_begins_the_writing():
     node = defer(cluster)
     cluster.wait(3)
     assert values(stored(node)) == OLD, "time alone writes no rows"
-    node.host.flush(lambda: None)
+    node.host.flusher.flush(lambda: None)
     cluster.until(lambda: is_written(node), seconds=0.5)
 
 
@@ -97,7 +97,7 @@ def test_a_restarted_member_finds_and_writes_the_rows():
     cluster = Cluster()
     number = defer(cluster).number % 3 + 1
     flushed = []
-    cluster.nodes[number].host.flush(lambda: flushed.append(cluster.kill(number)))
+    cluster.nodes[number].host.flusher.flush(lambda: flushed.append(cluster.kill(number)))
     [killed] = cluster.until(lambda: flushed)
     assert values(stored(killed)) not in (OLD, NEW)
     node = cluster.start(number, killed.disk.files, killed.store)
@@ -118,5 +118,5 @@ def test_the_groups_of_a_sharded_keyspace_defer_no_rows():
 def test_a_compaction_of_the_store_first_writes_the_deferred_rows():
     """Otherwise it would keep the old values on the disk."""
     leader = defer(Cluster())
-    leader.host.compact(lambda failure: None)
+    leader.host.flusher.compact(lambda failure: None)
     assert is_written(leader)

@@ -28,17 +28,17 @@ class SecondGroup:
     def begins(self, *wanted: effects.Effect) -> None:
         """Let the engine's next step return these effects, and run only this turn."""
         self.engine.script.append(list(wanted))
-        self.scene.host.schedule(self.group)
+        self.scene.host.turns.schedule(self.group)
         callbacks, self.scene.clock.soon = self.scene.clock.soon, []
         for callback in callbacks:
             callback()
 
     def hear_piece(self, source: Scene) -> None:
         """Get the next piece from a source that holds the snapshot for its own group."""
-        source.host.received(2, wire.encode(msgspec.structs.replace(question(self.scene), group=1)))
+        source.host.links.received(2, wire.encode(msgspec.structs.replace(question(self.scene), group=1)))
         piece = source.network.sent[-1][1]
         assert isinstance(piece, wire.Chunk)
-        self.scene.host.received(1, wire.encode(msgspec.structs.replace(piece, group=GROUP)))
+        self.scene.host.links.received(1, wire.encode(msgspec.structs.replace(piece, group=GROUP)))
         self.scene.clock.run()
 
     def size(self) -> int:
@@ -64,7 +64,7 @@ def test_a_deletion_after_a_crash_removes_a_snapshot_that_was_not_complete() -> 
     source, second = holding(), SecondGroup()
     second.begins(effects.FetchSnapshot(META, (1,)))
     second.hear_piece(source)
-    second.scene.host.flush(lambda: None)
+    second.scene.host.flusher.flush(lambda: None)
     second.scene.clock.run()
     again = Scene(second.scene.disk, second.scene.store)
     assert again.host.delete_group(GROUP)

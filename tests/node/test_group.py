@@ -208,7 +208,7 @@ def deliver(source: Scene, to: Scene) -> None:
     """Deliver the bulk messages that one host has sent to the other."""
     sent, source.network.sent = source.network.sent, []
     for _, frame, _ in sent:
-        to.host.received(1, wire.encode(frame))
+        to.host.links.received(1, wire.encode(frame))
     to.clock.run()
 
 
@@ -227,7 +227,7 @@ def test_a_snapshot_is_pulled_piece_by_piece_and_installed_at_once() -> None:
         ask = follower.network.sent[-1][1]
         deliver(follower, source)
         pieces += len(frames(source, wire.Chunk))
-        source.host.received(1, wire.encode(ask))  # The question is duplicated, and its second reply comes late.
+        source.host.links.received(1, wire.encode(ask))  # The question is duplicated, and its second reply comes late.
         deliver(source, follower)
     assert pieces > 2 and follower.happened(events.SnapshotFetched) == [events.SnapshotFetched(taken.meta, True)]
     assert follower.group.query(b"x3") is None, "the state changes only at the installation"
@@ -276,9 +276,9 @@ def test_the_next_source_replaces_one_without_the_snapshot() -> None:
     follower.does(effects.FetchSnapshot(meta, (1, 3)))
     ask = follower.network.sent[-1][1]
     assert isinstance(ask, wire.AskChunk)
-    follower.host.received(2, wire.encode(wire.NoChunk(1, ask.pull)))  # This member was not asked.
+    follower.host.links.received(2, wire.encode(wire.NoChunk(1, ask.pull)))  # This member was not asked.
     assert len(follower.network.sent) == 1
-    follower.host.received(1, wire.encode(wire.NoChunk(1, ask.pull)))
+    follower.host.links.received(1, wire.encode(wire.NoChunk(1, ask.pull)))
     assert [to for to, _, _ in follower.network.sent] == [1, 3]
     follower.clock.advance(30 * SECOND)  # The other source does not answer.
     assert follower.happened(events.SnapshotFetched) == [events.SnapshotFetched(meta, False)]
@@ -287,8 +287,7 @@ def test_the_next_source_replaces_one_without_the_snapshot() -> None:
 
 def test_a_large_row_has_a_longer_timeout() -> None:
     """With a fixed timeout it would be requested again and again, and never arrive completely."""
-    follower = Scene()
-    follower.host.largest_row = MAX_REQUEST_BYTES
+    follower = Scene(largest_row=MAX_REQUEST_BYTES)
     follower.does(effects.FetchSnapshot(SnapshotMeta(1, 7, 70, MEMBERS), (1,)))
     follower.clock.advance(15 * SECOND)
     assert len(follower.network.sent) == 1
@@ -300,7 +299,7 @@ def test_a_disconnected_source_is_given_up_sooner() -> None:
     asked = []
     for linked in (True, False):
         follower = Scene()
-        follower.host.links.update({2} if linked else ())
+        follower.host.connected.update({2} if linked else ())
         follower.does(effects.FetchSnapshot(SnapshotMeta(1, 7, 70, MEMBERS), (2,)))
         follower.clock.advance(30 * SECOND)
         assert len(follower.happened(events.SnapshotFetched)) == 1
@@ -314,7 +313,7 @@ def test_an_unused_snapshot_is_released_and_taken_again_on_request() -> None:
     old = source.happened(events.SnapshotTaken)[0].meta
     source.does(effects.Commit((entry(2, b"y"),)))
     source.clock.advance(200 * SECOND)
-    source.host.received(2, wire.encode(wire.AskChunk(1, 9, old.index, old.epoch, None)))
+    source.host.links.received(2, wire.encode(wire.AskChunk(1, 9, old.index, old.epoch, None)))
     source.clock.run()
     assert source.network.sent[-1][1] == wire.NoChunk(1, 9)
     assert [event.meta.index for event in source.happened(events.SnapshotTaken)] == [1, 2]
@@ -323,7 +322,7 @@ def test_an_unused_snapshot_is_released_and_taken_again_on_request() -> None:
 def test_an_engine_with_certified_snapshots_learns_of_their_release() -> None:
     """PBFT can't replace a certified snapshot by a new one at any time."""
     source = Scene()
-    source.group.certified = True  # type: ignore[misc]
+    source.group.snapshots._certified = True  # type: ignore[misc]
     source.does(effects.Commit((entry(1, b"x"),)), effects.TakeSnapshot(1))
     source.clock.advance(200 * SECOND)
     source.does()
@@ -333,7 +332,7 @@ def test_an_engine_with_certified_snapshots_learns_of_their_release() -> None:
 @pytest.mark.parametrize("frame", [b"", b"\xc1", b"\x93\x01\x01\xa1x", b"\x93\x01\x01\x90", b"\x93\x01\x09\x90"])
 def test_invalid_frames_are_counted_and_dropped(frame: bytes) -> None:
     scene = Scene()
-    scene.host.received(2, frame)
+    scene.host.links.received(2, frame)
     scene.clock.run()
     assert scene.happened(events.Receive) == []
     assert scene.host.metrics.frames_undecodable + scene.host.metrics.messages_discarded == 1
@@ -388,7 +387,7 @@ def test_a_compaction_includes_the_latest_changes(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(scene.store, "compact", lambda done: written.append(scene.store.read(prefix + b"kx")))
     scene.does(effects.Commit((entry(1, b"x"),)))
     assert scene.store.read(prefix + b"kx") is None
-    scene.host.compact(lambda error: None)
+    scene.host.flusher.compact(lambda error: None)
     assert written == [b"1"]
 
 
@@ -470,22 +469,22 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
 
     if isinstance(frame, wire.AskChunk):
         scene = source
-        source.group._held_snapshots.states[-1]._pinned.scan = broken  # type: ignore[method-assign]
+        source.group.snapshots._held.states[-1]._pinned.scan = broken  # type: ignore[method-assign]
         data = wire.encode(wire.AskChunk(1, 3, meta.index, meta.epoch, None))
     else:
         scene = follower = Scene()
         follower.does(effects.FetchSnapshot(meta, (1,)))
         deliver(follower, source)
-        assert follower.group._pull is not None
-        follower.group._pull.table._write = broken  # type: ignore[misc]
+        assert follower.group.snapshots._pull is not None
+        follower.group.snapshots._pull.table._write = broken  # type: ignore[misc]
         data = wire.encode(frames(source, wire.Chunk)[0])
-    scene.host.received(1, data)
+    scene.host.links.received(1, data)
     assert scene.failures == [scene.host.failed] and scene.host.failed is not None
 
 
 def test_the_log_after_a_snapshot_is_kept_while_a_follower_pulls_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the log were compacted, a pull that takes longer than the log's tail lasts would start again and again."""
-    monkeypatch.setattr("ostraka.node.group.MAX_LOG_FOR_PULL_BYTES", 200)
+    monkeypatch.setattr("ostraka.node.snapshots.MAX_LOG_FOR_PULL_BYTES", 200)
     scene = Scene(flush_interval=SECOND, check_interval=SECOND)
 
     def forgettable() -> int:
@@ -499,7 +498,7 @@ def test_the_log_after_a_snapshot_is_kept_while_a_follower_pulls_it(monkeypatch:
     scene.does(effects.Commit((entry(1, b"x"),)), effects.TakeSnapshot(1))
     meta = scene.happened(events.SnapshotTaken)[0].meta
     for index in range(2, 6):
-        scene.host.received(2, wire.encode(wire.AskChunk(1, 9, meta.index, meta.epoch, None)))
+        scene.host.links.received(2, wire.encode(wire.AskChunk(1, 9, meta.index, meta.epoch, None)))
         goes_on_for(10, index)
     assert scene.group.flushed > 1 == forgettable()
     goes_on_for(20, 6)  # The follower has requested nothing for 20 seconds.
@@ -555,7 +554,7 @@ def test_the_engine_learns_which_entries_are_flushed() -> None:
     scene.does(effects.Commit((entry(1, b"x"), entry(2, b"y"))))
     scene.does()
     assert scene.happened(events.Applied) == [events.Applied(2, 0)]
-    scene.host.flush(lambda: None)
+    scene.host.flusher.flush(lambda: None)
     scene.does(effects.Commit((entry(3, b"z"),)))
     scene.does()
     assert scene.happened(events.Applied)[-1] == events.Applied(3, 2)

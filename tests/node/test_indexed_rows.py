@@ -41,7 +41,7 @@ class IndexedCluster(Cluster):
 
     def flush(self) -> None:
         for node in self.nodes.values():
-            node.host.flush(lambda: None)
+            node.host.flusher.flush(lambda: None)
         self.wait(0.1)
 
 

@@ -10,7 +10,7 @@ from ostraka.database import commands as c
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
-from ostraka.node.host import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
+from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
 from ostraka.server.process.member_lifecycle import was_removed
 
 from .small_cluster import Cluster
@@ -265,7 +265,7 @@ def test_a_node_that_died_during_a_deletion_completes_it(cluster):
     node = cluster.restart(1)
     cluster.until(lambda: gone(node, keyspace.groups))
     cluster.wait(5)
-    assert not node.failures and not node.host._hard_states.groups.keys() & {*keyspace.groups}
+    assert not node.failures and not node.host.log.hard_states.groups.keys() & {*keyspace.groups}
 
 
 def test_a_restart_does_not_compact_the_store_for_an_earlier_deletion(cluster):
@@ -327,6 +327,6 @@ def test_removed_members_that_only_reach_each_other_end():
     node = cluster.nodes[1]
     for group in node.host.groups.values():  # Like a learner, which never forgets its last leader.
         group.role, group.leader = "follower", 9
-    node.host.expelled()
-    node.host._leave_unless_needed(was_needed=False)
+    node.host.links.expelled()
+    node.host.links._leave_unless_needed(was_needed=False)
     assert "was removed" in str(node.failures[0])

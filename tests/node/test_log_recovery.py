@@ -130,7 +130,7 @@ def test_without_a_quorum_of_others_the_damaged_log_is_kept() -> None:
 def test_the_stored_configuration_overrides_the_flags() -> None:
     scene = with_a_past()
     scene.does(effects.Commit((Entry(1, 1, 10, Kind.MEMBERS, (), Members((1,))),)))
-    scene.host.flush(lambda: None)
+    scene.host.flusher.flush(lambda: None)
     scene.clock.run()
     with pytest.raises(Corruption, match=f"{SEGMENT}, offset .*from a backup.*`ostraka recover`"):
         Scene(damaged(scene.disk), scene.store)
@@ -140,9 +140,9 @@ def test_buckets_do_not_prevent_log_recovery_in_a_cluster_that_has_grown() -> No
     """They have no configuration of their own, and this cluster began with one member."""
     scene = with_a_past()
     scene.does(effects.Commit((Entry(1, 1, 10, Kind.MEMBERS, (), MEMBERS),)))
-    scene.host.flush(lambda: None)
-    scene.host._hard_states.keep(BUCKETS, Kept())
-    scene.host._hard_states.flush()
+    scene.host.flusher.flush(lambda: None)
+    scene.host.log.hard_states.keep(BUCKETS, Kept())
+    scene.host.log.hard_states.flush()
     scene.clock.run()
     again = Scene(damaged(scene.disk), scene.store, members=Members((1,)))
     assert again.engine.recovering_log

@@ -81,7 +81,7 @@ def test_a_member_does_not_vote_without_the_entries_that_it_had_acknowledged(eng
     cluster.disconnect(laggard)
     put(cluster, b"a")
     node = roll_back(cluster, follower, copy)
-    while not node.host.own_log.generation:
+    while not node.host.log.own.generation:
         assert cluster.loop.time < 60e9, "the member is never told"
         cluster.loop.turn()
     cluster.disconnect(leader)
@@ -152,7 +152,7 @@ def test_late_and_repeated_frames_raise_no_alarm(engine, past, monkeypatch):
         node = cluster.restart(each)
         cluster.wait(0.5)
         for sender, to, frame in reversed(frames[:]):
-            cluster.nodes[to].host.received(sender, frame)
+            cluster.nodes[to].host.links.received(sender, frame)
         put(cluster, b"c")
         assert not node.said
 
@@ -175,6 +175,6 @@ def test_members_of_older_versions_are_heard_and_never_told():
     sent = []
     host = cluster.nodes[1].host
     host.network.send = lambda to, frame: sent.append(wire.decode_frame(frame))
-    before = len(host.groups[DEFAULT_GROUP]._events)
-    host.received(2, wire.encode_message(DEFAULT_GROUP, AnnounceLogRecovery(1)))
-    assert len(host.groups[DEFAULT_GROUP]._events) == before + 1 and not sent
+    before = len(host.groups[DEFAULT_GROUP].inbox)
+    host.links.received(2, wire.encode_message(DEFAULT_GROUP, AnnounceLogRecovery(1)))
+    assert len(host.groups[DEFAULT_GROUP].inbox) == before + 1 and not sent

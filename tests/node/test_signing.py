@@ -10,7 +10,7 @@ import pytest
 
 from ostraka.errors import PermissionDenied
 from ostraka.model.requests import Request, to_sign
-from ostraka.node.signing import propose_signed
+from ostraka.node.group import propose_signed
 from ostraka.simulation.cluster.keys import FakeSigner, key_of, sign_as
 
 

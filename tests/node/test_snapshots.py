@@ -47,7 +47,7 @@ def question(follower: Scene) -> wire.AskChunk:
 
 def answer(source: Scene, follower: Scene) -> wire.Chunk | wire.NoChunk:
     """The reply to that request."""
-    source.host.received(2, wire.encode(question(follower)))
+    source.host.links.received(2, wire.encode(question(follower)))
     source.clock.run()
     frame = source.network.sent[-1][1]
     assert isinstance(frame, wire.Chunk | wire.NoChunk)
@@ -55,7 +55,7 @@ def answer(source: Scene, follower: Scene) -> wire.Chunk | wire.NoChunk:
 
 
 def hear(follower: Scene, frame: wire.Chunk | wire.NoChunk, sender: int = 1) -> None:
-    follower.host.received(sender, wire.encode(frame))
+    follower.host.links.received(sender, wire.encode(frame))
     follower.clock.run()
 
 
@@ -96,14 +96,14 @@ def test_a_damaged_piece_is_refused() -> None:
 
 def test_an_interrupted_transfer_continues_at_its_position() -> None:
     source, follower = holding(), pulling()
-    follower.host.links.add(1)
+    follower.host.connected.add(1)
     whole = pull(holding(), pulling())
     hear(follower, answer(source, follower))
     hear(follower, answer(source, follower))
     known = question(follower).after
-    follower.host.link_down(1)
+    follower.host.links.link_down(1)
     answer(source, follower)  # This reply is lost.
-    follower.host.link_up(1)
+    follower.host.links.link_up(1)
     follower.clock.advance(follower.clock.time + SECOND)
     assert question(follower).after == known and known is not None
     assert 2 + pull(source, follower) == whole and fetched(follower) == [True]
@@ -120,7 +120,7 @@ def asked(follower: Scene, seconds: int) -> list[int]:
 def test_other_sources_replace_one_that_never_answers() -> None:
     """The source may be dead without anybody having noticed. A cluster that needs this follower waits for it."""
     source, follower = holding(), pulling(1, 3, 4)
-    follower.host.links |= {1, 3, 4}
+    follower.host.connected |= {1, 3, 4}
     assert asked(follower, 1) == [1, 3, 4]
     hear(follower, answer(source, follower), sender=3)
     assert follower.network.sent[-1][0] == 3, "the first source that answers is asked for the rest"
@@ -130,7 +130,7 @@ def test_other_sources_replace_one_that_never_answers() -> None:
 def test_a_pull_fails_if_the_snapshot_was_released() -> None:
     """The sources hold a newer snapshot."""
     follower = pulling(1, 3, 4)
-    follower.host.links |= {1, 3, 4}
+    follower.host.connected |= {1, 3, 4}
     hear(follower, wire.NoChunk(1, question(follower).pull), sender=1)
     assert [to for to, *_ in follower.network.sent[-2:]] == [3, 4]
     assert asked(follower, 2) == [3, 4] and fetched(follower) == [False]
@@ -160,11 +160,11 @@ def test_a_restarted_follower_begins_its_pull_again() -> None:
     source, follower = holding(), pulling()
     hear(follower, answer(source, follower))
     hear(follower, answer(source, follower))
-    follower.host.flush(lambda: None)
+    follower.host.flusher.flush(lambda: None)
     follower.clock.run()
     follower.store.crash()
     again = Scene(follower.disk, follower.store)
-    prefix = again.group._descriptor.next().prefix(1)
+    prefix = again.group.snapshots._descriptor.next().prefix(1)
     assert list(follower.store.table(prefix).scan(b"", None)) == []
     again.does(effects.FetchSnapshot(META, (1,)))
     pull(source, again)

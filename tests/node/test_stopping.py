@@ -19,7 +19,7 @@ def test_a_stopped_host_changes_no_table() -> None:
     scene.engine.script.append(
         [effects.Save(1, (Note("vote"),)), effects.Send((2,), Word("promise"), 1), effects.Commit((entry(1, b"x"),))]
     )
-    scene.host.schedule(scene.group)
+    scene.host.turns.schedule(scene.group)
     [turn] = scene.clock.soon
     scene.clock.soon = []
     turn()
@@ -47,7 +47,7 @@ def test_half_an_entry_is_never_committed(error: Exception, commit: str, monkeyp
         scene.clock.advance(SECOND)
     else:
         with pytest.raises(StorageError):
-            scene.group.pin() if commit == "pin" else scene.host.flush(lambda: None)
+            scene.group.pin() if commit == "pin" else scene.host.flusher.flush(lambda: None)
     assert scene.store.table(Descriptor().prefix(scene.group.id)).get(b"half") is None
 
 
@@ -56,4 +56,4 @@ def test_a_failed_host_flushes_no_table() -> None:
     scene = Scene()
     scene.host.fail(StorageError("a read has failed"))
     with pytest.raises(StorageError, match="a read has failed"):
-        scene.host.flush(lambda: None)
+        scene.host.flusher.flush(lambda: None)

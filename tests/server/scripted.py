@@ -53,13 +53,13 @@ class ScriptedHost:
         self.metrics = NodeMetrics()
         self.read_memory = ReadMemory()
         self.failed: StorageError | None = None
-        self.clock = self
+        self.clock = self.flusher = self.links = self
         self.dice = Random(1)
         self.time = 0
         self.store = MemoryStore(self.call_soon)
         self.soon: list[Callable[[], None]] = []
         self.timers: list[Timer] = []
-        self.links: set[int] = {OTHER}
+        self.connected: set[int] = {OTHER}
         self.groups: dict[int, object] = {}
         self.stopped = False
         self.told_removed = False

@@ -52,7 +52,7 @@ def cluster_of(*voters: int, learners: tuple[int, ...] = (), unstarted: tuple[in
             info = MemberInfo(node, f"n{node:x}", URLS[node], (f"http://client:{node}",))
             group.propose(Request(encode(Publish(info, node))), ignore)
     group.decide()
-    world.host.links = {*voters, *learners} - {ME}
+    world.host.connected = {*voters, *learners} - {ME}
     return world
 
 
@@ -102,7 +102,7 @@ def test_an_added_member_is_registered_before_it_becomes_a_learner():
 @pytest.mark.parametrize("ask", [NEW, LEARNER])
 def test_no_member_is_added_while_one_of_three_is_down_unless_the_check_is_off(ask):
     world = cluster_of(ME, OTHER, THIRD)
-    world.host.links.remove(THIRD)
+    world.host.connected.remove(THIRD)
     assert ends(world, ADD, ask) == (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
     world.member.checks_additions = False
     assert ends(world, ADD, ask).member.isLearner == ask.isLearner
@@ -191,7 +191,7 @@ def test_several_learners_are_allowed_if_configured():
 
 def test_only_voters_that_the_quorum_does_not_need_are_removed():
     world = cluster_of(ME, OTHER, THIRD)
-    world.host.links = {OTHER}
+    world.host.connected = {OTHER}
     for needed in (ME, OTHER):
         assert ends(world, REMOVE, etcd.MemberRemoveRequest(ID=needed)) == (
             Status.UNAVAILABLE,
@@ -413,7 +413,7 @@ def test_initial_members_register_their_urls_until_it_is_committed():
     world.host.ring()
     world.group.decide()
     assert listed(world) == [(ME, *URLS[ME], False), (OTHER, *URLS[OTHER], False)]
-    assert world.host.address_of(OTHER) == URLS[OTHER][0]
+    assert world.host.links.address_of(OTHER) == URLS[OTHER][0]
 
 
 def test_each_member_publishes_its_name_until_it_is_committed():
@@ -434,14 +434,14 @@ def test_a_disk_is_checked_with_a_linearizable_read():
     world = cluster_of(ME, OTHER, THIRD, unstarted=(THIRD,))
     roster(world, ME, OTHER, THIRD)
     found: list[str] = []
-    world.host.check_disk(OTHER, 5, found.append)
+    world.host.links.check_disk(OTHER, 5, found.append)
     assert found == [], "the check waits for a linearizable read"
-    world.host.check_disk(THIRD, 5, found.append)
-    world.host.check_disk(OTHER, OTHER, found.append)
+    world.host.links.check_disk(THIRD, 5, found.append)
+    world.host.links.check_disk(OTHER, OTHER, found.append)
     world.group.decide()
     refusal, *others = found
     assert "comes with disk 5" in refusal and others == ["", ""]
-    world.host.check_disk(THIRD, 5, found.append)
+    world.host.links.check_disk(THIRD, 5, found.append)
     world.group.refuse(NotLeader("nobody"))
     assert len(found) == 3, "a member that can't read does not answer"
 
@@ -520,9 +520,9 @@ def test_a_new_member_that_replays_old_entries_does_not_stop():
 def test_registered_peer_urls_replace_the_initial_ones():
     world = cluster_of(ME, OTHER)
     roster(world, ME, OTHER)
-    assert world.host.address_of(THIRD) == URLS[THIRD][0], "the initial address is used"
+    assert world.host.links.address_of(THIRD) == URLS[THIRD][0], "the initial address is used"
     ends(world, UPDATE, etcd.MemberUpdateRequest(ID=OTHER, peerURLs=["http://moved:1"]))
-    assert world.host.address_of(OTHER) == "http://moved:1" and world.host.address_of(7) is None
+    assert world.host.links.address_of(OTHER) == "http://moved:1" and world.host.links.address_of(7) is None
 
 
 # Tests of PBFT clusters, whose members may lie.

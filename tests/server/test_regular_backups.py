@@ -45,6 +45,7 @@ def world(monkeypatch):
     )
     settings = SimpleNamespace(directory=Path("backups"), interval=3600 * SECOND, keep=24)
     config = SimpleNamespace(data_dir=Path("data"), backups=settings, name="a")
+    host.flusher = host
     found.backups = RegularBackups(SimpleNamespace(host=host, keyspaces=keyspaces, buckets=None), config)
     return found
 

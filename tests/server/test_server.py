@@ -192,7 +192,7 @@ async def test_a_bug_on_the_disk_thread_stops_the_process(tmp_path, monkeypatch)
 async def test_a_disowned_member_stops_with_advice(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
-        run.server.host.disowned("disk 7 is registered for it")
+        run.server.host.links.disowned("disk 7 is registered for it")
         assert await run.reason() == "the other members refuse this one: disk 7 is registered for it"
 
 
@@ -250,7 +250,7 @@ async def test_clients_are_served_only_once_there_is_a_state(tmp_path, monkeypat
     async with Run(config) as run:
         assert (await answer(config)).status == 0
         flushed = asyncio.get_running_loop().create_future()
-        run.server.host.flush(lambda: flushed.set_result(None))
+        run.server.host.flusher.flush(lambda: flushed.set_result(None))
         await flushed
     async with Run(config) as run:
         assert run.server.member.ready, "the state may be old"

@@ -19,8 +19,8 @@ from ostraka.consensus.raft import election, messages, reads, replica, replicati
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.replica import Replica
 from ostraka.database.sessions import Sessions
+from ostraka.node.flushing import Flusher
 from ostraka.node.group import Group
-from ostraka.node.host import Host
 from ostraka.simulation.cluster import member as members
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.data_loss import BitRot, LastCopies, LostDisks
@@ -136,14 +136,14 @@ def reads_before_its_term_has_committed(patch: Patch) -> None:
 
 
 def releases_the_log_before_the_table_is_flushed(patch: Patch) -> None:
-    flush = Host.flush
+    flush = Flusher.flush
 
-    def mutant(host: Host, done: Callable[[], None]) -> None:
-        for group in host.groups.values():
+    def mutant(flusher: Flusher, done: Callable[[], None]) -> None:
+        for group in flusher._host.drivers.values():
             group.on_flushed(group.applied)
-        flush(host, done)
+        flush(flusher, done)
 
-    patch.setattr(Host, "flush", mutant)
+    patch.setattr(Flusher, "flush", mutant)
 
 
 def answers_twice(patch: Patch) -> None:

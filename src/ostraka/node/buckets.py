@@ -78,10 +78,13 @@ class BucketDriver(Driver):
         """Restore the replica from the table and the log. Raises NewerFormat."""
         from ostraka.buckets.replica import BucketReplica  # Imported here to save memory if there are no buckets.
 
-        super().__init__(host, BUCKETS, host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES))
+        table = host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES)
+        super().__init__(BUCKETS, table, can_recover_log=True)
+        self._host: Final = host
         decode = record_decoder(BUCKET_RECORDS)
-        records: list[Any] = list(host.take_records(BUCKETS, decode))
-        self._actor: Final = self._choose_actor([decode(each) for each in host.hard_state_of(BUCKETS).records], records)
+        records: list[Any] = list(host.log.take_records(BUCKETS, decode))
+        kept = [decode(each) for each in host.log.hard_state_of(BUCKETS).records]
+        self._actor: Final = self._choose_actor(kept, records)
         self.table.put(_ACTOR, _encode(self._actor))
         rows = [each for each in records if not isinstance(each, OwnActor)]
         member, now = host.identity.member, host.clock.now()
@@ -103,7 +106,7 @@ class BucketDriver(Driver):
         named = [each.actor for each in (*records, *kept) if isinstance(each, OwnActor)]
         self.is_first_start = not named and not records
         has_all = self.table.get(_ACTOR) is not None or any(each.mark() == 1 for each in records)
-        if not self.is_first_start and (host.hard_state_of(BUCKETS).log_damage or not has_all):
+        if not self.is_first_start and (host.log.hard_state_of(BUCKETS).log_damage or not has_all):
             return host.dice.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk
 
@@ -125,20 +128,24 @@ class BucketDriver(Driver):
 
     def _withdraw(self, event: Ask) -> None:
         """After a pause, a change arrives together with its cancellation. It would undo the client's later ones."""
-        if event.token in self._answers and event in self._events:
-            self._events.remove(event)
+        if event.token in self._answers and event in self.inbox:
+            self.inbox.remove(event)
             self._answers.pop(event.token)(None, NotExecuted("the request was cancelled; nothing was done"))
+
+    def add_event(self, event: Event) -> None:
+        self.inbox.append(event)
+        self._host.turns.schedule(self)
 
     def received(self, sender: NodeId, message: msgspec.Raw) -> None:
         self.add_event(events.Receive(sender, _decode(message)))
 
     def step(self, now: Instant) -> None:
         self.finish_turn()
-        arrived: list[Event] = self._events
-        self._events = []
+        arrived: list[Event] = self.inbox
+        self.inbox = []
         if self.deadline is not None and self.deadline <= now:
             arrived.append(events.Wake())
-        if self._host.own_log.was_told and not self._knows_loss:
+        if self._host.log.own.was_told and not self._knows_loss:
             self._knows_loss = True
             arrived.insert(0 if self.replica.buckets else len(arrived), DataLost())  # After the first `Configure`.
         wanted = self.replica.step(arrived, now)
@@ -146,13 +153,13 @@ class BucketDriver(Driver):
         for effect in wanted:
             match effect:
                 case effects.Save():
-                    self._save(effect)
+                    self._host.log.save(self, effect)
                     self.unflushed_bytes += sum(map(_size, effect.records))
                 case effects.Send():
-                    self._send(effect)
+                    self._host.log.send(self, effect)
                 case _:
                     self._later_effects.append(effect)
-        self._host.commit_later(self)
+        self._host.flusher.commit_later(self)
 
     def finish_turn(self) -> None:
         rest, self._later_effects = self._later_effects, []
@@ -191,7 +198,7 @@ class BucketDriver(Driver):
 
     def on_flushed(self, index: Index) -> None:
         self.flushed = index
-        self._host.wal.release(self.id, index + 1)
+        self._host.log.wal.release(self.id, index + 1)
 
 
 class Buckets:
@@ -289,7 +296,7 @@ class Buckets:
             return
         if self.driver is None:
             # The log may have records of the buckets only if the table has the ring.
-            self._host.attempt(partial(self._host.flush, self._open))
+            self._host.attempt(partial(self._host.flusher.flush, self._open))
         else:
             self._configure(self.driver)
 
@@ -300,7 +307,7 @@ class Buckets:
             if driver.is_first_start and ring is not None and ring.epoch == 1:
                 driver.replica.has_empty_disk = False  # The members of a new ring begin without data.
             self._configure(driver)
-            self._host.join(self.driver, can_recover_log=True)
+            self._host.join(self.driver)
 
     def _configure(self, driver: BucketDriver) -> None:
         known = self.known()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.database.mvcc import COPIES, SUMMARIES, find_copy
-from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, StorageError
+from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, PermissionDenied, StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Engine, Status
@@ -22,19 +22,21 @@ from ostraka.model.events import Event
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
 from ostraka.model.machine import Machine, Outcome
 from ostraka.model.pieces import digest_of_pieces
-from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
+from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, claim_of, genesis
 from ostraka.node.driver import Driver
+from ostraka.node.durable_log import DurableLog
+from ostraka.node.flushing import Flusher
+from ostraka.node.host_core import HostCore
 from ostraka.node.reads import ReadWaiters, Ready
 from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import rejection_error, stopped_error, stranded_error
 from ostraka.node.signing import GroupSigner
-from ostraka.node.snapshot_transfer import CertifiedPull, HeldSnapshots, SnapshotPull, run_in_steps
-from ostraka.node.state_location import APPLIED, Descriptor, decode_meta, record_decoder
-from ostraka.transport import wire
-from ostraka.transport.network import Channel
+from ostraka.node.snapshot_transfer import run_in_steps
+from ostraka.node.snapshots import GroupSnapshots
+from ostraka.node.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
+from ostraka.node.turns import Turns
 
 if TYPE_CHECKING:
-    from ostraka.node.host import Host
     from ostraka.storage.backing import Pinned
     from ostraka.storage.table import Table
 
@@ -52,7 +54,6 @@ MAX_PENDING_ROWS: Final = 2_000
 """With more pending rows, a group writes them to the store before it applies the next entry.
 
 After a start, a single event commits all entries of the log, and scans would become slower with each pending row."""
-MAX_LOG_FOR_PULL_BYTES = 256 << 20  # Maximum size of the entries kept for a member that pulls a snapshot.
 TABLE_CACHE_BYTES: Final = 32 << 20
 """Maximum size of the default group's cached rows. A put reads the row that it replaces."""
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
@@ -67,21 +68,29 @@ class Group(Driver):
 
     def __init__(
         self,
-        host: Host,
+        host: HostCore,
+        turns: Turns,
+        log: DurableLog,
+        flusher: Flusher,
         group_id: GroupId,
         consensus: Consensus,
         machine: Callable[[Table], Machine],
-        descriptor: Descriptor,
+        signer: GroupSigner,
         on_members_changed: Callable[[], None],
     ) -> None:
         """`on_members_changed` is called after a change of the configuration or of an address."""
         cache_bytes = TABLE_CACHE_BYTES if group_id == DEFAULT_GROUP else KEYSPACE_CACHE_BYTES
         # In a sharded keyspace, the history does not grow only at its end, so copies can't be deferred or indexed.
         finder, summaries = (find_copy, SUMMARIES) if group_id == DEFAULT_GROUP else (None, None)
-        self._new_table: Final = partial(
+        new_table = partial(
             host.store.table, cache_size=cache_bytes, copies=COPIES, find_copy=finder, summaries=summaries
         )
-        super().__init__(host, group_id, self._new_table(descriptor.prefix(group_id)))
+        table = new_table(stored_descriptor(host.descriptors, group_id).prefix(group_id))
+        super().__init__(group_id, table, consensus.can_recover_log)
+        self._host: Final = host
+        self._turns: Final = turns
+        self._log: Final = log
+        self._flusher: Final = flusher
         self.engine: Engine  # Set by `begin`.
         self.machine: Machine = machine(self.table)
         self.meta: SnapshotMeta  # Log position and members of the applied state. Set by `begin`.
@@ -89,20 +98,18 @@ class Group(Driver):
         self.role = "follower"
         self.epoch: Epoch = 0
         self.leader: NodeId = 0
-        self.signer: Final = GroupSigner(host.signer, host.identity.cluster, group_id)
+        self.signer: Final = signer
         self.observers: list[Observer] = []  # Called after each entry.
         self.notice_observers: list[Observer] = []  # Called after entries that have notices or change the members.
         self.on_installed: list[Callable[[], None]] = []  # Called after a snapshot has replaced the state.
         self.on_members_changed: Final = on_members_changed
         # The reason why the members can't be changed now; "": they can. `Keyspaces` sets it for the default group.
         self.change_refusal: Callable[[], str] = lambda: ""
-        self._since_held = 0  # Bytes of the entries that were applied since the last snapshot for other members.
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
         self._has_renounced = False
         self._make_machine: Final = machine
-        self._descriptor = descriptor
         self.certified: Final = consensus.signs  # True if snapshots have certified digests.
         self._decode: Final = msgspec.msgpack.Decoder(consensus.message).decode
         self._decode_record: Final = record_decoder(consensus.record)
@@ -113,8 +120,7 @@ class Group(Driver):
         self._answers: dict[Token, Answer] = {}
         self._operations: dict[Token, OperationDone] = {}
         self.read_waiters: Final = ReadWaiters()
-        self._held_snapshots: Final = HeldSnapshots(host.upkeep.chunk_bytes)
-        self._pull: SnapshotPull | None = None
+        self.snapshots: Final = GroupSnapshots(host, flusher, self, new_table, self.certified)
         self._handlers: Final = self._effect_handlers()
         self.refresh_copies: Final = Refresher(host, self).begin
 
@@ -125,11 +131,7 @@ class Group(Driver):
         applied = self.table.get(APPLIED)
         self.meta = genesis(members) if applied is None else decode_meta(applied)
         self.flushed = self.meta.index
-        # Delete the rows of a snapshot that was not installed, and those of a state that a snapshot has replaced. The
-        # last process may have ended before it could do so.
-        self._host.store.drop(self._descriptor.next().prefix(self.id))
-        if self._descriptor.generation:
-            self._host.store.drop(self._descriptor.before().prefix(self.id))
+        self.snapshots.drop_leftovers()
         self.engine = restore(self.meta)
         self.deadline = self.engine.deadline
         status = self.engine.status()
@@ -149,7 +151,7 @@ class Group(Driver):
         self._token += 1
         self._answers[self._token] = answer
         self._proposals.append((self._token, request))
-        self._host.schedule(self)
+        self._turns.schedule(self)
 
     def read_index(self, ready: Ready, since: Instant | None = None) -> None:
         """Call `ready` with None once local reads are linearizable with respect to this call. (Raft §8)
@@ -166,7 +168,7 @@ class Group(Driver):
             return
         if since is None or not self.read_waiters.join(since, ready):
             self.read_waiters.new.append(ready)
-            self._host.schedule(self)
+            self._turns.schedule(self)
 
     def catch_up(self) -> None:
         """Treat the applied state as outdated, and request read indexes until it is current: see `ReadWaiters`."""
@@ -180,7 +182,7 @@ class Group(Driver):
             if error is not None:
                 clock.call_at(clock.now() + self.engine.settings.heartbeat, self._keep_catching_up)
 
-        if self.read_waiters.is_behind and not self._host.stopped and self._host.groups.get(self.id) is self:
+        if self.read_waiters.is_behind and not self._host.stopped and self._host.drivers.get(self.id) is self:
             self.read_index(answered)
 
     def change_members(self, members: Members, done: OperationDone, base: Members | None = None) -> None:
@@ -262,7 +264,7 @@ class Group(Driver):
 
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the applied state, without a state that a snapshot replaced."""
-        return self._host.store.live_size(self._descriptor.prefix(self.id))
+        return self._host.store.live_size(self.snapshots.prefix)
 
     def status(self) -> Status:
         return self.engine.status()
@@ -280,9 +282,9 @@ class Group(Driver):
 
     def add_event(self, event: Event) -> None:
         """Give this event to the engine in the next turn; begin one soon if the event would change anything."""
-        self._events.append(event)
+        self.inbox.append(event)
         if not self._can_wait(self.engine, event):
-            self._host.schedule(self)
+            self._turns.schedule(self)
 
     def received(self, sender: NodeId, message: msgspec.Raw) -> None:
         """Pass a message to the engine. Raises `msgspec.DecodeError` for invalid bytes."""
@@ -295,7 +297,7 @@ class Group(Driver):
         """
         self.finish_turn()
         self.turn_count += 1
-        arrived, self._events = self._events, []
+        arrived, self.inbox = self.inbox, []
         if self._proposals:
             arrived.append(events.Propose(tuple(self._proposals)))
             self._proposals.clear()
@@ -328,30 +330,19 @@ class Group(Driver):
             self.table.put(APPLIED, _encode(self.meta))
         self.table.commit()
         if self.table.is_writing_deferred() or self.table.is_filling_index():
-            self._host.commit_later(self)
+            self._flusher.commit_later(self)
 
     def on_flushed(self, index: Index) -> None:
         """Tell the engine that the table is durable up to this index."""
         self.flushed = max(self.flushed, index)
-        self.add_event(events.Applied(self.applied, self._compactable_index()))
-
-    def _compactable_index(self) -> Index:
-        """The index up to which the log may be compacted: flushed entries, except those after a snapshot being pulled.
-
-        Otherwise a slow pull would end with a snapshot that the log no longer continues, and would start again for
-        ever.
-        """
-        if not self._held_snapshots.states or self._since_held > MAX_LOG_FOR_PULL_BYTES:
-            return self.flushed
-        return min([self.flushed, *self._held_snapshots.in_use(self._host.clock.now())])
+        self.add_event(events.Applied(self.applied, self.snapshots.compactable_index()))
 
     def end(self, failure: StorageError) -> None:
         """Stop the engine after a failed disk or a removal, and answer all open requests."""
-        if self._pull is not None:
-            self._pull.stop()
+        self.snapshots.stop_pull()
         self.unsent.clear()
         self._later_effects.clear()
-        self._events = [events.SaveFailed(str(failure))]
+        self.inbox = [events.SaveFailed(str(failure))]
         self.step(self._host.clock.now())
         self.finish_turn()
         unknown = OutcomeUnknown(f"this node ended before the outcome was known: {failure}")
@@ -364,23 +355,6 @@ class Group(Driver):
             orders[token](unknown)
         for token in sorted(self.read_waiters.asked):
             self.read_waiters.end(token, stopped_error(failure))
-
-    def release_snapshots(self, unused_since: Instant | None = None) -> None:
-        """Release all snapshots held for other members, or only those without a request since this instant."""
-        gone = self._held_snapshots.let_go(unused_since)
-        self._events += [events.SnapshotReleased(index) for index in gone if self.certified]
-
-    def on_snapshot_frame(self, sender: NodeId, frame: wire.AskChunk | wire.Chunk | wire.NoChunk) -> None:
-        """Handle a frame about a snapshot."""
-        match frame:
-            case wire.AskChunk():
-                answer = self._held_snapshots.chunk(frame, self._host.clock.now())
-                if not self._held_snapshots.states and not self.certified:
-                    self._hold_snapshot()  # The old one was released; the engine can offer a newer one now.
-                self._host.network.send(sender, wire.encode(answer), Channel.BULK)
-            case wire.Chunk() | wire.NoChunk():
-                if self._pull is not None:
-                    self._pull.received(sender, frame)
 
     # Effects of the engine.
 
@@ -407,12 +381,18 @@ class Group(Driver):
             effects.Evidence: self._convict,
         }
 
+    def _save(self, effect: effects.Save) -> None:
+        self._log.save(self, effect)
+
+    def _send(self, effect: effects.Send) -> None:
+        self._log.send(self, effect)
+
     def _load(self, effect: effects.Load) -> None:
         def loaded(payloads: list[bytes]) -> None:
             entries = tuple([self._decode_record(payload).entry for payload in payloads])
             self.add_event(events.Loaded(effect.token, entries))
 
-        self._host.load(self.id, effect.first, effect.last, effect.size, loaded)
+        self._log.load(self.id, effect.first, effect.last, effect.size, loaded)
 
     def _commit(self, effect: effects.Commit) -> None:
         awaited: dict[Index, dict[int, tuple[Token, ...]]] = {}
@@ -431,7 +411,7 @@ class Group(Driver):
             self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
             size = entry.size()
             self.unflushed_bytes += size
-            self._since_held += size
+            self.snapshots.applied_bytes += size
             self._host.metrics.proposals_applied += sum(map(len, outcome.replies))
             self._uncommitted += 1 + size
             for observer in self.observers:
@@ -449,9 +429,9 @@ class Group(Driver):
         self.read_waiters.serve(self.applied)
         if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
             self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
-        self._host.commit_later(self)  # In any case, so that `Host.commit_tables` includes this table.
+        self._flusher.commit_later(self)  # In any case, so that `Flusher.commit_tables` includes this table.
         # This event can wait for the next turn, so it does not schedule one.
-        self._events.append(events.Applied(self.applied, self._compactable_index()))
+        self.inbox.append(events.Applied(self.applied, self.snapshots.compactable_index()))
 
     def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome) -> None:
         """Pass an entry's replies to their callers. `callers`: their tokens, by the position of their batch."""
@@ -490,7 +470,7 @@ class Group(Driver):
         if effect.exactly:
             run_in_steps(self._host, self._take_exactly())
         else:
-            self._hold_snapshot()
+            self.snapshots.hold(self.meta)
 
     def _take_exactly(self) -> Iterator[None]:
         """Take a snapshot with a digest, in steps. The engine commits no entry before it gets `SnapshotTaken`."""
@@ -498,50 +478,17 @@ class Group(Driver):
         pieces = self.machine.pieces(self.table)
         self.meta = msgspec.structs.replace(self.meta, digest=digest_of_pieces(pieces))
         self._uncommitted += 1  # The row with the state's position has changed, too.
-        self._hold_snapshot(pieces)
-
-    def _hold_snapshot(self, pieces: bytes | None = None) -> None:
-        self.commit_all()
-        stored = self._host.store.pin(self._descriptor.prefix(self.id))  # Has outdated copies, and the key index.
-        self._held_snapshots.hold(self.meta, stored, self._host.clock.now(), pieces)
-        self._since_held = 0
-        self._host.metrics.snapshots_taken += 1
-        self.add_event(events.SnapshotTaken(self.meta))
+        self.snapshots.hold(self.meta, pieces)
 
     def _fetch_snapshot(self, effect: effects.FetchSnapshot) -> None:
-        if self._pull is not None:
-            self._pull.stop()
-        prefix = self._descriptor.next().prefix(self.id)
-        self._host.store.drop(prefix)
-        table = self._new_table(prefix, summaries=None)  # The snapshot may contain an index, so create none.
-        wanted = self._host, self.id, effect, table, self._fetched
-        self._pull = CertifiedPull(*wanted, self._make_machine) if effect.meta.digest else SnapshotPull(*wanted)
-        self._pull.start()
-
-    def _fetched(self, meta: SnapshotMeta) -> None:
-        """Report the end of a pull to the engine. It has succeeded if the new table has the requested log position."""
-        assert self._pull is not None
-        applied = self._pull.table.get(APPLIED)
-        ok = self._pull.complete and applied is not None and decode_meta(applied).position == meta.position
-        self.add_event(events.SnapshotFetched(meta, ok))
+        self.snapshots.fetch(effect, self._make_machine)
 
     def _install_snapshot(self, effect: effects.InstallSnapshot) -> None:
-        pull = self._pull
-        assert pull is not None and pull.complete and pull.meta.position == effect.meta.position, (
-            "fetched before installed"
-        )
-        self._host.describe(self.id, self._descriptor.next())
-        self._host.flush(lambda: self._installed(pull))
+        self.snapshots.install(effect, self._use_state)
 
-    def _installed(self, pull: SnapshotPull) -> None:
-        """Switch to the table of an installed snapshot. Its descriptor is durable, so a restart uses it, too."""
-        if self.id not in self._host.groups:
-            return  # The group was deleted during the flush.
-        assert pull.meta.index > self.applied, "an engine installs only what is ahead of it"
-        self._host.store.drop(self._descriptor.prefix(self.id))
-        self._descriptor = self._descriptor.next()
-        self._pull, self._uncommitted = None, 0
-        self.table = self._new_table(self._descriptor.prefix(self.id))  # This loads the key index, if there is one.
+    def _use_state(self, table: Table) -> None:
+        """Continue with the table of an installed snapshot."""
+        self.table, self._uncommitted = table, 0
         self.machine = self._make_machine(self.table)
         applied = self.table.get(APPLIED)
         assert applied is not None, "checked when it was fetched"
@@ -561,7 +508,7 @@ class Group(Driver):
         self.signer.convict(effect, self.meta.members, self._host.disk, self._host.say)
 
     def _compact(self, effect: effects.Compact) -> None:
-        self._host.wal.release(self.id, effect.below)
+        self._log.wal.release(self.id, effect.below)
 
     def _activate_members(self, effect: effects.MembersActive) -> None:
         self.on_members_changed()
@@ -575,14 +522,26 @@ class Group(Driver):
             self.on_members_changed()
 
     def _log_recovered(self, effect: effects.LogRecovered) -> None:
-        if self.is_recovering_log() or any(type(event) is events.LogLost for event in self._events):
+        if self.is_recovering_log() or any(type(event) is events.LogLost for event in self.inbox):
             return  # Another loss was reported meanwhile.
         self.log_damage = ""
         self._host.say("this member has recovered its log: it votes and serves again")
 
     def _strand(self, effect: effects.Stranded) -> None:
-        others = [each for each in effect.recovering if each != self._host.identity.member]
+        others = [each for each in effect.recovering if each != self._log.wal.identity.member]
         raise stranded_error(self.log_damage, others)
 
     def _discarded(self, effect: effects.Discarded) -> None:
         self._host.metrics.messages_discarded += 1
+
+
+def propose_signed(group: Group, request: Request, answer: Answer) -> None:
+    """Propose a client's request if its signature is valid. An invalid one would spoil its whole batch."""
+
+    def verified(ok: bool) -> None:
+        if ok:
+            group.propose(request, answer)
+        else:
+            answer(None, PermissionDenied("the request's signature does not hold"))
+
+    group.signer.verify((claim_of(request),), verified)

@@ -39,7 +39,9 @@ class Handover:
 
     def _targets(self, group: Group) -> tuple[NodeId, ...]:
         """The other connected voters. PBFT has none: the number of a view determines its primary."""
-        return () if group.certified else tuple(sorted(self._host.links.intersection(group.status().members.voters)))
+        return (
+            () if group.certified else tuple(sorted(self._host.connected.intersection(group.status().members.voters)))
+        )
 
     def _ended(self, group: GroupId, error: OstrakaError | None) -> None:
         self._under_way.discard(group)

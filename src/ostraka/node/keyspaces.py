@@ -83,7 +83,7 @@ transaction needs up to three entries, so it gains more from large ones.
 MAX_HELD_SHARE: Final = 4
 TAIL_SHARE: Final = 16
 """Divisors of the default group's limits for the log entries in memory, and for the tail of the log. They give the
-limits of a keyspace's group, whose whole log must fit into memory: see `Host._shorten_log`.
+limits of a keyspace's group, whose whole log must fit into memory: see `DurableLog.shorten`.
 """
 
 _EPOCH: Final = 1  # The epoch of the first ranges.
@@ -302,7 +302,7 @@ class Keyspaces:
         self._forget_deleted()
         known, deleted = self.known(), self._deleted_groups()
         if len(known) != len(self._open) or deleted != self._ended:
-            self._host.attempt(partial(self._host.flush, partial(self._follow, known, deleted)))
+            self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, known, deleted)))
 
     def _forget_deleted(self) -> None:
         numbers = {each.number for each in self.known()}
@@ -333,7 +333,7 @@ class Keyspaces:
         ended = [group for group in deleted if self._host.delete_group(group)]
         if ended:
             with suppress(Overloaded):  # There is no room for it: `DiskSpaceMonitor` will try again.
-                self._host.compact(self._compacted)
+                self._host.flusher.compact(self._compacted)
 
     def _compacted(self, failure: OstrakaError | None) -> None:
         if isinstance(failure, StorageError):

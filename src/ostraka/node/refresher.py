@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from ostraka.node.driver import Driver
-    from ostraka.node.host import Host
+    from ostraka.node.host_core import HostCore
 
 
 class Refresher:
     """Refreshes the table of one group, in steps. Only one pass runs at a time, because each reads all keys."""
 
-    def __init__(self, host: Host, driver: Driver) -> None:
+    def __init__(self, host: HostCore, driver: Driver) -> None:
         self._host: Final = host
         self._driver: Final = driver
         self._waiting: list[Callable[[], None]] = []  # The callers that wait for the next pass.

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-from ostraka.errors import PermissionDenied
 from ostraka.model.effects import Claim, Evidence
 from ostraka.model.ids import GroupId, NodeId
-from ostraka.model.requests import Members, Request, claim_of
+from ostraka.model.requests import Members
 from ostraka.model.signing import domain
 from ostraka.storage.disk import Disk
 from ostraka.storage.evidence import Proof, keep_proof
-
-if TYPE_CHECKING:
-    from ostraka.node.group import Answer, Group
 
 
 class Signer(Protocol):
@@ -59,15 +55,3 @@ class GroupSigner:
             self._convicted.add(found.culprit)
             keep_proof(disk, Proof(found.culprit, key, *self._place, found.proof))
             say(f"member {found.culprit:x} has broken the protocol: `ostraka evidence` shows the proof")
-
-
-def propose_signed(group: Group, request: Request, answer: Answer) -> None:
-    """Propose a client's request if its signature is valid. An invalid one would spoil its whole batch."""
-
-    def verified(ok: bool) -> None:
-        if ok:
-            group.propose(request, answer)
-        else:
-            answer(None, PermissionDenied("the request's signature does not hold"))
-
-    group.signer.verify((claim_of(request),), verified)

@@ -28,7 +28,7 @@ from ostraka.transport import wire
 from ostraka.transport.network import Channel
 
 if TYPE_CHECKING:
-    from ostraka.node.host import Host
+    from ostraka.node.host_core import HostCore
     from ostraka.storage.backing import Pinned
     from ostraka.storage.table import Table
 
@@ -130,7 +130,7 @@ class SnapshotPull:
 
     def __init__(
         self,
-        host: Host,
+        host: HostCore,
         group: GroupId,
         wanted: FetchSnapshot,
         table: Table,
@@ -145,7 +145,7 @@ class SnapshotPull:
         self._network: Final = host.network
         self._ended: Final = ended
         self._number: Final = host.dice.getrandbits(63)
-        self._links: Final = host.links
+        self._links: Final = host.connected
         self._unless_stalled: Final = host.unless_stalled
         self._chunk_timeout: Final = CHUNK_TIMEOUT * max(1, host.largest_row // CHUNK_TIMEOUT_BYTES)
         self._after: bytes | None = None
@@ -251,7 +251,7 @@ class CertifiedPull(SnapshotPull):
 
     def __init__(
         self,
-        host: Host,
+        host: HostCore,
         group: GroupId,
         wanted: FetchSnapshot,
         table: Table,
@@ -338,7 +338,7 @@ class WrongPiece(Exception):
     """Raised if a received piece differs from the certified one."""
 
 
-def run_in_steps(host: Host, work: Iterator[None]) -> None:
+def run_in_steps(host: HostCore, work: Iterator[None]) -> None:
     """Run the steps of `work`, the first at once, and each later one in its own turn of the event loop."""
     if not host.stopped and next(work, work) is None:
         host.clock.call_soon(lambda: run_in_steps(host, work))

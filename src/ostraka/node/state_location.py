@@ -13,7 +13,7 @@ from ostraka.model.machine import TableView
 from ostraka.model.requests import Members, SnapshotMeta
 
 if TYPE_CHECKING:
-    from ostraka.storage.table import Store
+    from ostraka.storage.table import Store, Table
 
 DESCRIPTORS: Final = b"d"
 """Prefix of the store's keys with the groups' descriptors."""
@@ -53,6 +53,12 @@ def stored_descriptor(descriptors: TableView, group: GroupId) -> Descriptor:
     """The group's descriptor in the table of descriptors."""
     saved = descriptors.get(group.to_bytes(8, "big"))
     return Descriptor() if saved is None else _decode_descriptor(saved)
+
+
+def store_descriptor(descriptors: Table, group: GroupId, descriptor: Descriptor) -> None:
+    """Make this generation the group's state; durable with the next flush."""
+    descriptors.put(group.to_bytes(8, "big"), msgspec.msgpack.encode(descriptor))
+    descriptors.commit()
 
 
 def members_stored(store: Store, group: GroupId, descriptor: Descriptor) -> Members | None:

@@ -116,7 +116,7 @@ def canvass(replica: Replica) -> None:
 def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
     """Answer whether this replica would promise the ballot. Logs are not compared: a new leader learns what it lacks.
 
-    A refusal is sent, too: a new member may take part only after it has heard from others. (`Host.probation`)
+    A refusal is sent, too: a new member may take part only after it has heard from others. (`Links.probation`)
     """
     if may_promise(replica, message.ballot) and not has_live_leader(replica) and replica.recovery is None:
         replica.send_now((sender,), Support(message.ballot))

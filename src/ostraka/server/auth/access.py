@@ -209,7 +209,8 @@ class AccessControl:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if self._present_version() != self._version:
-            self._host.flush_soon()  # After a crash, buckets and eventual reads use the permissions of the last flush.
+            # After a crash, buckets and eventual reads use the permissions of the last flush.
+            self._host.flusher.flush_soon()
             self._changed()
 
     def _installed(self) -> None:

@@ -112,7 +112,7 @@ class CorruptionCheck:
         """True if this member or a connected one has not reported its hash yet."""
         if not self._index or now - self._checked_at >= INITIAL_CHECK_TIMEOUT:
             return False
-        return self._own_hash is None or not self._hashes.keys() >= self._member.host.links
+        return self._own_hash is None or not self._hashes.keys() >= self._member.host.connected
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:

@@ -193,7 +193,7 @@ class DiskSpaceMonitor:
                 self._make_room()
 
         try:
-            host.compact(done)
+            host.flusher.compact(done)
             self._compacted, self._must_return_space = compacted, False
         except Overloaded:
             self._make_room()
@@ -230,7 +230,7 @@ class DiskSpaceMonitor:
             self._refused = 0, 0
         if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:
             self._flushing = True
-            host.attempt(partial(host.flush, self._flushed))
+            host.attempt(partial(host.flusher.flush, self._flushed))
         return used
 
     def _flushed(self) -> None:

@@ -199,8 +199,8 @@ class MemberLifecycle:
         self._request_pending = False  # True while a proposal is under way.
         self._has_warned = False  # True after a failed change of the table's format.
         self._addresses: dict[NodeId, str] = {node: urls[0] for node, urls in birth.peer_urls.items() if urls}
-        host.address_of = self._address_of
-        host.check_disk = self._check_disk
+        host.links.address_of = self._address_of
+        host.links.check_disk = self._check_disk
         self._start_probation()
         group.notice_observers.append(self._applied)
 
@@ -217,9 +217,9 @@ class MemberLifecycle:
         if blank and self.host.identity.member in first and len(first) > 1:
             own_id, (proven, _) = self.host.identity.member, phases(first, self._settings.phase2_quorum)
             if self.group.certified:
-                self.host.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
+                self.host.links.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
             else:
-                self.host.probation = Probation(own_id, proven)
+                self.host.links.probation = Probation(own_id, proven)
 
     def _check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
         """Compare a member's disk with the registered one, by a linearizable read."""
@@ -235,7 +235,7 @@ class MemberLifecycle:
         if self.host.stopped:
             return
         self.host.clock.call_at(self.host.clock.now() + self._interval, self.start)
-        self.host.ask_to_check_disk()
+        self.host.links.ask_to_check_disk()
         self._look()
 
     def announce_version(self) -> None:
@@ -297,7 +297,7 @@ class MemberLifecycle:
         self._is_registered = True
         self.group.read_waiters.is_behind = False  # All entries from before this start precede the registration.
         if reply == error_messages.REMOVED:
-            self.host.clock.call_soon(self.host.expelled)
+            self.host.clock.call_soon(self.host.links.expelled)
         else:
             self.on_registered(reply if isinstance(reply, Failure) else None)
 
@@ -342,7 +342,7 @@ class MemberLifecycle:
             return False
         removed = was_removed(self.host, self.group, self.host.identity.member)
         if removed and self.group.role != "leader":
-            self.host.expelled()
+            self.host.links.expelled()
         return removed or place is not None
 
     def _address_of(self, node: NodeId) -> str | None:

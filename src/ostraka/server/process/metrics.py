@@ -236,7 +236,7 @@ class NodeCollector(Collector):
         both = ["Local", "Remote"]
         lost = [([local, to], count.disconnections) for to, count in counts]
         yield _labelled(CounterMetricFamily, "etcd_network_disconnected_peers", "Lost connections.", both, lost)
-        active = [([local, f"{peer:x}"], int(peer in member.host.links)) for peer in peers]
+        active = [([local, f"{peer:x}"], int(peer in member.host.connected)) for peer in peers]
         yield _labelled(GaugeMetricFamily, "etcd_network_active_peers", "1 for connected peers.", both, active)
         known = [([local, f"{each:x}"], 1) for each in sorted(member.group.meta.members.everyone())]
         yield _labelled(GaugeMetricFamily, "etcd_network_known_peers", "1 for each member.", both, known)

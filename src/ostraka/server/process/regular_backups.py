@@ -51,7 +51,7 @@ class RegularBackups:
         if host.stopped:
             return
         try:
-            host.flush(self._flushed)
+            host.flusher.flush(self._flushed)
         except StorageError as failure:
             host.fail(failure)
 
@@ -112,7 +112,7 @@ class RegularBackups:
                 self._output = b""
                 self._process = BackupProcess("directory", arguments, self._received, self._keyspace_ended)
 
-            host.attempt(partial(host.flush, flushed))
+            host.attempt(partial(host.flusher.flush, flushed))
 
         keyspace.run(keyspace.gateway.complete_snapshot(), complete)
 

@@ -228,7 +228,7 @@ class Server:
         )
         if config.peer_tls_upgrade:
             self.lifecycle.has_only_tls = network.has_only_tls
-        network.has_data = lambda: self.host.probation is None
+        network.has_data = lambda: self.host.links.probation is None
         network.has_registered_disk = partial(has_registered_disk, self.host, self.group)
         network.was_removed = partial(was_removed, self.host, self.group)
         if network.was_removed(identity.member):
@@ -300,12 +300,12 @@ class Server:
             metrics=self._metrics,
             upkeep=small_volume_policy(self._scale) if self._scale < 1 else None,
             signer=signer,
+            largest_row=self.config.max_request_bytes,
+            call_last=self.clock.call_last,
             say=partial(log.warning, "%s"),
             on_failure=self._failed,
         )
         self._closers.append(host.stop)
-        host.largest_row = self.config.max_request_bytes
-        host.call_last = self.clock.call_last
         return host
 
     def _make_services(self, traffic: Traffic) -> None:
@@ -320,16 +320,17 @@ class Server:
             max_txn_ops=config.max_txn_ops,
             state_size=lambda: directory_size(config.data_dir / TABLE_DIRECTORY),
             quota=config.quota,
+            max_learners=config.max_learners,
+            checks_additions=config.strict_reconfig_check,
+            keyspaces=self.keyspaces,
+            buckets=self.buckets,
+            start_backup=partial(start_export, config.data_dir / TABLE_DIRECTORY),
         )
-        self.member.max_learners, self.member.checks_additions = config.max_learners, config.strict_reconfig_check
-        self.member.keyspaces = self.keyspaces
-        self.member.buckets = self.buckets
         self._configure_logins()
         checks = config.corruption_checks
         self.member.ready = self._has_state() and not checks.at_start
         repair = partial(mark_damaged, config.data_dir / TABLE_DIRECTORY) if self._can_refill() else None
         self.corruption_check = CorruptionCheck(self.member, checks, repair)
-        self.member.start_backup = partial(start_export, config.data_dir / TABLE_DIRECTORY)
         self._regular_backups = self._make_regular_backups()
         router = router_of(self.member, config.watch_progress_interval)
         router.on_error = InternalErrors(self.member).report
@@ -490,7 +491,7 @@ class Server:
         await transfer()
         await self.listener.stop()
         await transfer()  # Another member may have transferred a leadership to this one.
-        if handover.has_transferred and self.host.links:  # Requests on their way to this member need its refusal.
+        if handover.has_transferred and self.host.connected:  # Requests on their way to this member need its refusal.
             await asyncio.sleep(settings.heartbeat / SECOND)
 
     def _free_bytes(self) -> int:

@@ -213,7 +213,7 @@ class Maintenance:
 
         def compact() -> None:
             try:
-                self.member.host.compact(call.guarded(done))
+                self.member.host.flusher.compact(call.guarded(done))
             except Overloaded as refused:
                 done(refused)
 

@@ -28,6 +28,12 @@ if TYPE_CHECKING:
 class Member:
     """One member of the cluster, which serves the default keyspace."""
 
+    ready = True  # True once this member has a state and is registered: then it serves clients.
+    is_stopping = False  # True once `stop` was called.
+    internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
+    disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
+    full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
+
     def __init__(
         self,
         host: Host,
@@ -40,6 +46,11 @@ class Member:
         max_txn_ops: int,
         state_size: Callable[[], int],
         quota: int = 0,
+        max_learners: int = 1,
+        checks_additions: bool = True,
+        keyspaces: Keyspaces | None = None,
+        buckets: Buckets | None = None,
+        start_backup: StartBackup | None = None,
     ) -> None:
         """`addresses`: each member's peer URL. `state_size`: bytes of the state's files. `quota`: their limit; 0: none.
 
@@ -55,23 +66,18 @@ class Member:
         self.max_txn_ops: Final = max_txn_ops
         self.state_size: Final = state_size
         self.quota: Final = quota
-        self.max_learners = 1
-        self.checks_additions = True  # True if a member is added only while enough others are connected.
+        self.max_learners = max_learners
+        self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.check_quota: Callable[[int], None] = lambda size: None  # Raises the alarm if these bytes don't fit.
-        self.internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
-        self.disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
-        self.ready = True  # True once this member has a state and is registered: then it serves clients.
-        self.is_stopping = False  # True once `stop` was called.
-        self.full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
         self.pending_calls: Final[dict[PendingCall, Instant]] = {}  # Calls with their deadlines, the earliest first.
-        self.start_backup: StartBackup | None = None  # None: the data is only in memory.
-        self.keyspaces: Keyspaces | None = None  # The sharded keyspaces, if this cluster can have any.
-        self.buckets: Buckets | None = None  # None: this member can't have any.
+        self.start_backup = start_backup  # None: the data is only in memory.
+        self.keyspaces = keyspaces  # The sharded keyspaces, if this cluster can have any.
+        self.buckets = buckets  # None: this member can't have any.
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.watch: Watch | None = None  # Set by the Watch service, for the metrics.
         self.tallies: Final[dict[str, Tally]] = {}
@@ -169,7 +175,7 @@ class Member:
 
     def measure_quota(self) -> int:
         """Compute the room in the quota, beside the data and the unanswered calls. Returns the size of the data."""
-        self.host.commit_tables()
+        self.host.flusher.commit_tables()
         used = self.size_in_use()
         self._admitted = [(call, size) for call, size in self._admitted if not call.over]
         self._quota_room = self.quota - used - sum([size for _, size in self._admitted])

@@ -231,7 +231,7 @@ class MemberAdd(MemberChange):
         if self.is_strict and not self._attempted:
             if not self.learner and not may_add_voter(view.voters, view.started):
                 return NOT_ENOUGH_STARTED
-            if not may_add_voter(view.configuration.voters, self.host.links | {self.host.identity.member}):
+            if not may_add_voter(view.configuration.voters, self.host.connected | {self.host.identity.member}):
                 return UNHEALTHY
         learners = [node for node in view.configuration.learners if not view.is_future_voter(node)]
         return TOO_MANY_LEARNERS if self.learner and len(learners) >= self.max_learners else None
@@ -281,7 +281,7 @@ class MemberRemove(MemberChange):
             return TOO_FEW_VOTERS
         if not may_remove_voter(view, self.node):
             return NOT_ENOUGH_STARTED
-        there = self.host.links | {self.host.identity.member}
+        there = self.host.connected | {self.host.identity.member}
         return None if self.node not in there or leaves_a_quorum(view, self.node, there) else UNHEALTHY
 
     def is_done(self, view: MembershipView) -> bool:

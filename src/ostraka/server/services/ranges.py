@@ -367,7 +367,7 @@ class _RangeRead:
             return False
         finally:
             if self._member.group.table.is_refreshing():
-                self._member.host.commit_later(self._member.group)
+                self._member.host.flusher.commit_later(self._member.group)
         self.cost = ROWS_PER_TURN
         return True
 

@@ -20,7 +20,7 @@ from ostraka.database.watch import ChangeBatch, Watcher
 from ostraka.errors import OstrakaError, PermissionDenied
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign
-from ostraka.node.signing import propose_signed
+from ostraka.node.group import propose_signed
 from ostraka.server.services.calls import PendingCall, Tally, finish, malformed, refuse
 from ostraka.server.services.member import Member
 from ostraka.server.services.watch import Watch, WatchStream

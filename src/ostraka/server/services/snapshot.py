@@ -153,7 +153,7 @@ class _Stream:
         self._snapshots.running.add(self)
         self._call.on_cancel = self._cancelled
         try:
-            self._snapshots.member.host.flush(self._call.guarded(self._flushed))
+            self._snapshots.member.host.flusher.flush(self._call.guarded(self._flushed))
         except StorageError as failure:
             self._snapshots.member.host.fail(failure)
             self.end(SERVER_STOPPED)

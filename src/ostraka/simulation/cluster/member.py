@@ -180,8 +180,8 @@ class Member:
             self.crash()
             return
         if self.node < 0:
-            host.own_log.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
-        if host.wal.torn:
+            host.log.own.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
+        if host.log.wal.torn:
             computer.count("a torn tail cut")
         endpoint.was_removed = partial(was_removed, host, group)
         endpoint.disk_conflict = partial(disk_conflict, host, group)

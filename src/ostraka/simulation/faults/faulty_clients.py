@@ -16,7 +16,7 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Dice, NodeId, roll
 from ostraka.model.requests import Request, to_sign
 from ostraka.model.signing import domain
-from ostraka.node.signing import propose_signed
+from ostraka.node.group import propose_signed
 from ostraka.simulation.cluster.keys import key_of, sign_as
 from ostraka.simulation.cluster.member import CLUSTER
 from ostraka.simulation.faults.faults import RecurringFault

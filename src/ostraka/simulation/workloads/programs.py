@@ -51,9 +51,9 @@ class ClientPort:
             max_request_bytes=1 << 20,
             max_txn_ops=128,
             state_size=lambda: 0,
+            keyspaces=world.members[node].keyspaces,
+            buckets=world.members[node].buckets,
         )
-        self._member.keyspaces = world.members[node].keyspaces
-        self._member.buckets = world.members[node].buckets
         self._router: Final = router_of(self._member)
         LeaseExpiry(host, group, 200 * MILLISECOND).start()
         self._tick()

@@ -1,0 +1,99 @@
+"""Flushing: applied changes go from the replicas' tables to the store (commit), and from there to files (flush).
+
+The log keeps each entry until its changes are flushed. `node.flush_policy` has the limits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ostraka.errors import StorageError
+from ostraka.model.ids import DEFAULT_GROUP, GroupId, Instant
+from ostraka.node.driver import Driver
+from ostraka.node.flush_policy import COMMIT_INTERVAL
+from ostraka.node.host_core import HostCore
+from ostraka.node.rollback import OwnLog
+from ostraka.storage.rocks import Compacted
+
+
+class Flusher:
+    """Commits and flushes the tables of all replicas of a host."""
+
+    def __init__(self, host: HostCore, own_log: OwnLog) -> None:
+        self._host: Final = host
+        self._own_log: Final = own_log
+        self._to_commit: dict[GroupId, Driver] = {}
+        self._flushed_at: Instant = 0
+        self._flushing = False  # True during a flush that `flush_if_due` began.
+
+    def start(self, now: Instant) -> None:
+        """Begin the first interval between two flushes."""
+        self._flushed_at = now
+
+    def commit_later(self, driver: Driver) -> None:
+        """Write a replica's changes to the store a little later: fewer and larger batches cost less."""
+        if not self._to_commit:
+            self._host.clock.call_at(self._host.clock.now() + COMMIT_INTERVAL, self.commit_tables)
+        self._to_commit[driver.id] = driver
+
+    def commit_tables(self) -> None:
+        """Write all changes that wait for it to the store now."""
+        drivers, self._to_commit = self._to_commit, {}
+        for driver in drivers.values():
+            self._host.attempt(driver.commit_table)
+
+    def flush(self, done: Callable[[], None]) -> None:
+        """Make all tables durable as they are now; `done` is called unless that fails. Raises StorageError."""
+        if self._host.failed is not None:  # A replica may have been interrupted in the middle of a change.
+            raise self._host.failed
+        for driver in self._host.drivers.values():
+            driver.table.begin_writing_deferred()  # A restart reads the history since the oldest deferred row.
+            driver.commit_table()
+        states = [(driver, driver.table, driver.applied) for driver in self._host.drivers.values()]
+        for driver in self._host.drivers.values():
+            driver.unflushed_bytes, driver.unflushed_time = 0, 0
+        self._flushed_at = self._host.clock.now()
+        # The default group's state names all other groups. They are opened in `done` of an earlier flush, or of this.
+        knows_groups = self._own_log.loss != "" and not self._host.drivers[DEFAULT_GROUP].log_damage
+
+        def flushed(error: Exception | None) -> None:
+            if self._host.stopped:
+                return
+            if error is not None:
+                self._host.fail(StorageError(f"the table could not be flushed: {error}"))
+                return
+            self._host.metrics.flushes += 1
+            for driver, table, applied in states:
+                if driver.table is table:  # A snapshot may have replaced the table meanwhile.
+                    driver.on_flushed(applied)
+            self._host.attempt(done)
+            if knows_groups and not self._host.drivers[DEFAULT_GROUP].log_damage:
+                self._own_log.loss = ""
+
+        self._host.store.flush(flushed)
+
+    def flush_if_due(self, now: Instant) -> None:
+        """Flush if the applied changes have reached a limit of the policy."""
+        drivers, policy = self._host.drivers.values(), self._host.upkeep
+        unflushed = sum(driver.unflushed_bytes for driver in drivers)
+        behind = any(driver.flushed < driver.applied for driver in drivers)
+        work = sum(driver.unflushed_time for driver in drivers)
+        late = now - self._flushed_at >= policy.flush_interval or work >= policy.flush_time
+        if behind and not self._flushing and (late or self._own_log.loss or unflushed >= policy.flush_bytes):
+            self._flushing = True
+            self._host.attempt(partial(self.flush, self._end_regular_flush))
+
+    def flush_soon(self) -> None:
+        """Let the next round of maintenance flush the tables."""
+        self._flushed_at = self._host.clock.now() - self._host.upkeep.flush_interval
+
+    def _end_regular_flush(self) -> None:
+        self._flushing = False
+
+    def compact(self, done: Compacted) -> None:
+        """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""
+        for driver in self._host.drivers.values():
+            self._host.attempt(driver.commit_all)
+        self._host.store.compact(done)

@@ -1,0 +1,161 @@
+"""Links to the other members: which ones to keep, where their frames go, and when a removed member leaves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from ostraka.errors import Removed, StorageError, WrongIdentity
+from ostraka.model import events
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, NodeId
+from ostraka.node.group import Group
+from ostraka.node.host_core import HostCore
+from ostraka.node.probation import Probation
+from ostraka.node.rollback_recovery import RollbackRecovery
+from ostraka.storage.identity import Identity
+from ostraka.transport import wire
+
+LEAVE_CHECK_INTERVAL: Final[Duration] = 2 * SECOND
+"""Time between two checks that groups of keyspaces still need a removed member."""
+
+CheckDisk = Callable[[NodeId, int, Callable[[str], None]], None]
+"""Calls back with the reason why this disk may not be used by this member, or with ""."""
+
+
+class Links:
+    """The host's end of the network. Implements `Receiver`."""
+
+    def __init__(
+        self, host: HostCore, identity: Identity, groups: dict[GroupId, Group], rollbacks: RollbackRecovery
+    ) -> None:
+        # `MemberLifecycle` sets these three, since they depend on the default group's state.
+        self.address_of: Callable[[NodeId], str | None] = host.initial_addresses.get  # A member's peer URL, if known.
+        self.probation: Probation | None = None  # Frames of other members are dropped until the probation ends.
+        self.check_disk: CheckDisk = lambda member, disk, answer: None
+        self._host: Final = host
+        self._identity: Final = identity
+        self._groups: Final = groups
+        self._rollbacks: Final = rollbacks
+        self._addresses: dict[NodeId, str] = {}  # The members that the network was last told to connect.
+        self._is_leaving = False
+
+    def connect(self) -> None:
+        """Keep links to the members of all groups, and to no others.
+
+        A new member without a log uses the initial addresses. A removed leader stays connected until leadership has
+        been transferred.
+        """
+        if not self._host.started or self._host.stopped:
+            return
+        wanted: set[NodeId] = set()
+        for group in self._groups.values():
+            wanted.update(group.status().everyone)
+        known = {} if self._identity.member in wanted else dict(self._host.initial_addresses)
+        wanted.update(group.leader for group in self._groups.values() if group.leader)
+        for node in sorted(wanted):
+            known[node] = self.address_of(node) or self._addresses.get(node) or known.get(node, "")
+        self._addresses = known
+        default = next(iter(self._groups.values()))  # The configurations of the other groups follow this one.
+        self._host.network.connect(known, default.status().configured)
+
+    def link_up(self, peer: NodeId) -> None:
+        self._host.connected.add(peer)
+        self._rollbacks.testify(peer)
+        self._add_event_to_all(partial(events.LinkUp, peer))
+
+    def link_down(self, peer: NodeId) -> None:
+        self._host.connected.discard(peer)
+        self._add_event_to_all(partial(events.LinkDown, peer))
+
+    def _add_event_to_all(self, make: Callable[[], events.Event]) -> None:
+        if not self._host.stopped:
+            for driver in self._host.drivers.values():
+                driver.add_event(make())
+
+    def received(self, sender: NodeId, frame: bytes) -> None:
+        if self._host.stopped:
+            return
+        try:
+            said = wire.decode_frame(frame)
+            if self.probation is not None and not self._ends_probation(self.probation, sender, said):
+                return
+            driver = self._host.drivers.get(said.group)
+            if driver is None:
+                self._host.metrics.messages_discarded += 1
+            elif isinstance(said, wire.ConsensusMessage):
+                if self._rollbacks.witness.admits(sender, said) or self._rollbacks.tolerates(sender):
+                    driver.received(sender, said.message)
+            elif isinstance(said, wire.Witnessed):
+                self._rollbacks.check(sender, said)
+            elif isinstance(said, wire.CheckDisk):
+                self.check_disk(sender, said.disk, partial(self._disk_checked, sender, said.group))
+            elif not isinstance(said, wire.DiskChecked) and (group := self._groups.get(said.group)) is not None:
+                group.snapshots.received(sender, said, group.meta)
+        except msgspec.DecodeError:
+            self._host.metrics.frames_undecodable += 1
+        except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
+            self._host.fail(failure)
+
+    # Probation.
+
+    def _ends_probation(self, probation: Probation, sender: NodeId, said: wire.AnyFrame) -> bool:
+        if probation.ends(sender, said):
+            self.probation = None
+        elif probation.refusal:
+            self.disowned(probation.refusal)
+        return self.probation is None
+
+    def ask_to_check_disk(self) -> None:
+        """While on probation, ask all members that accepted this one to check its disk."""
+        if self.probation is not None:
+            for member in sorted(self.probation.let_in_by - {self._identity.member}):
+                self._host.network.send(member, wire.encode(wire.CheckDisk(DEFAULT_GROUP, self._identity.disk)))
+
+    def _disk_checked(self, member: NodeId, group: GroupId, refusal: str) -> None:
+        if not self._host.stopped:
+            self._host.network.send(member, wire.encode(wire.DiskChecked(group, refusal)))
+
+    def disowned(self, reason: str) -> None:
+        if not self._host.stopped:
+            self._host.fail(WrongIdentity(reason))
+
+    # Removal.
+
+    def expelled(self) -> None:
+        """Stop this member, since another one says that it was removed from the cluster.
+
+        Groups of keyspaces may still need its vote. Then it stops later.
+        """
+        if self._host.stopped or self._is_leaving:
+            return
+        if self._keyspace_groups():
+            self._is_leaving = True
+            self._leave_unless_needed(was_needed=True)
+        else:
+            self._leave()
+
+    def _leave_unless_needed(self, was_needed: bool) -> None:
+        """Stop if no group of a keyspace has needed this member since the last check; else check again later.
+
+        A group without a reachable leader does not need it: removed members may be connected only to each other.
+        """
+        if self._host.stopped:
+            return
+        groups, peers = self._keyspace_groups(), self._host.connected
+        is_needed = bool(peers) and any(group.leader in peers or group.role == "leader" for group in groups)
+        if groups and (is_needed or was_needed):
+            again = partial(self._leave_unless_needed, is_needed)
+            self._host.clock.call_at(self._host.clock.now() + LEAVE_CHECK_INTERVAL, again)
+        else:
+            self._leave()
+
+    def _keyspace_groups(self) -> list[Group]:
+        """The groups of keyspaces that still have this member."""
+        own = self._identity.member
+        return [group for group in list(self._groups.values())[1:] if own in group.status().everyone]
+
+    def _leave(self) -> None:
+        self._host.fail(Removed(f"member {self._identity.member:x} was removed from the cluster"))

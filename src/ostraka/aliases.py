@@ -94,7 +94,7 @@ def _alias_member(kind: Any, former: str, present: str) -> None:
 
 
 def _pair_overrides(kind: type[Any], inherited: Any, former: str, present: str, subclass: type, **options: Any) -> None:
-    """`__init_subclass__`: what a subclass defines under one of the two names also gets the other one."""
+    """`__init_subclass__`: if a subclass defines one of the two names, it also gets the other one."""
     parent: Any = super(kind, subclass)
     (parent.__init_subclass__ if inherited is None else inherited.__get__(None, subclass))(**options)
     for defined, other in ((former, present), (present, former)):
@@ -103,6 +103,6 @@ def _pair_overrides(kind: type[Any], inherited: Any, former: str, present: str, 
 
 
 def register() -> None:
-    """Let all modules that are imported from now on have their aliases."""
+    """Add the aliases to all modules that are imported from now on."""
     if not any(isinstance(finder, AliasFinder) for finder in sys.meta_path):
         sys.meta_path.insert(0, AliasFinder())

@@ -47,7 +47,7 @@ class RestoredMember(NamedTuple):
 
     member: NodeId
     cluster: int
-    peer_urls: dict[NodeId, tuple[str, ...]]  # Those of all members.
+    peer_urls: dict[NodeId, tuple[str, ...]]  # The peer URLs of all members.
 
 
 def require_whole_database(file: BboltFile) -> None:

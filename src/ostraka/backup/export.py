@@ -94,9 +94,10 @@ def _changes(table: TableView) -> Iterator[Row]:
 
 
 def up_to(revision: int, compacted: int, changes: Iterator[Row]) -> Iterator[Row]:
-    """These changes, and the deletion of no key at `revision` if a reader would otherwise find a lower revision.
+    """These changes, and a deletion without a key at `revision` if a reader would otherwise find a lower revision.
 
-    The format has no field for the revision: it is that of the last change or compaction. A restore raises it alone.
+    The format has no field for the revision: it is that of the last change or compaction. A restore raises the revision
+    without a change.
     """
     last = b""
     for row in changes:

@@ -89,7 +89,7 @@ def write_directory(
 
 
 def _remove_written(directory: Path) -> None:
-    """Remove the files that `write_directory` writes. The mark of an interruption goes last."""
+    """Remove the files that `write_directory` writes. The mark of an interruption is removed last."""
     for entry in sorted(directory.iterdir(), key=lambda each: each.name == _UNFINISHED):
         if _WRITTEN.fullmatch(entry.name):
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()

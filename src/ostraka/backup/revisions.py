@@ -26,7 +26,7 @@ def first_bump(revision: int) -> int:
 
 
 def next_revision(revision: int) -> int:
-    """The revision at which a keyspace with this one continues: the microseconds since 1970, if that is higher.
+    """The revision at which a restored keyspace continues: the microseconds since 1970, if that is higher.
 
     No keyspace has a million revisions per second. So this is above the revisions of each earlier restore, too.
     """

@@ -64,7 +64,7 @@ class Survivor(msgspec.Struct):
     birth: Birth
     runs: list[list[Any]]  # The undamaged records of its log: see `surviving_log`.
     log_damage: list[str]
-    last_write: datetime  # The date of its log's files: that of the last write, or of a copy.
+    last_write: datetime  # The date of the log's files: the time of the last write, or of a copy.
     records: list[list[Record]]  # The runs with the encoded records of all groups.
     store: ReadOnlyStore | None = None
     table: Table | None = None

@@ -13,7 +13,7 @@ There are two kinds of keyspaces:
 
 
 class Command(NamedTuple):
-    """A command that does something."""
+    """A command without subcommands."""
 
     function: str  # A module of `ostraka.cli`, and a function that takes the arguments and returns the exit code.
     summary: str

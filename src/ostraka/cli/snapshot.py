@@ -116,7 +116,7 @@ def restore(arguments: Sequence[str]) -> int:
     given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", "phase2-quorum")}
     config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
     file = open_backup(options.file, options.skip_hash_check)
-    if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, and no backup.
+    if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, not a backup.
         if options.file.resolve().parent.name == "snap":
             require_whole_database(file)
         else:

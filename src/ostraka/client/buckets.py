@@ -117,7 +117,7 @@ class AsyncBucket:
     ) -> Any:
         """The `BucketChangeResponse` for a change of a key. It is executed once, even if it is sent several times.
 
-        The arguments but `timeout` are fields of the `BucketChangeRequest`.
+        All arguments except `timeout` are fields of the `BucketChangeRequest`.
         """
         request = etcd.BucketChangeRequest(
             bucket=self.name,

@@ -45,7 +45,7 @@ MIN_ATTEMPT_TIMEOUT: Final = 0.25  # Minimum seconds for one of several attempts
 MAX_SILENCE = 0.05  # Seconds without data from a server after which it must answer a probe: see `BUCKET_CHANGE`.
 
 BUCKET_CHANGE: Final = "/ostraka.v1.Buckets/Change"
-"""It is only sent to a server that answers. If a paused member got it, no other member could execute the retry."""
+"""A change is sent only to a server that answers. If a paused member got it, no other could execute the retry."""
 KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _BEFORE_WATCHES: Final = (KEEP_ALIVE, AUTHENTICATE, KEYSPACES)

@@ -107,7 +107,7 @@ class AsyncLease:
         self.id: Final = number or secrets.getrandbits(62) + 1
         self.ttl = ttl  # Seconds; the server may change it when it grants the lease.
         self.lost = AsyncLoss()
-        # Locks of the same name have the same key with this lease. For each key: its users, of which the first has it.
+        # Locks of the same name have the same key with this lease. For each key: its users, the owner first.
         self._key_users: Final[dict[bytes, list[asyncio.Event]]] = {}
         self._doubtful_keys: Final[set[bytes]] = set()  # Keys of locks that a late request may add again.
         self._calls: Final = calls

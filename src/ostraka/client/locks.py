@@ -156,7 +156,7 @@ class AsyncQueuedKey:
                         await wait_for_any(self._turn.wait(), self.lost.wait())
                         self._require_place()
                 self._enqueuing = asyncio.ensure_future(self._enqueue())
-                self._enqueuing.add_done_callback(_mark_retrieved)  # Its caller may be cancelled before an error.
+                self._enqueuing.add_done_callback(_mark_retrieved)  # The caller may be cancelled before an error.
                 await asyncio.shield(self._enqueuing)
                 return await self._await_turn()
         except BaseException:  # After any error or cancellation, other clients must not wait for this key.

@@ -103,7 +103,7 @@ def is_about_one_attempt(error: OstrakaError) -> bool:
 
 @contextmanager
 def after_effect(effect: str) -> Iterator[None]:
-    """The later steps of a call that may have had this effect. NotExecuted becomes OutcomeUnknown in them."""
+    """A context for the steps after a call may have had this effect. It turns NotExecuted into OutcomeUnknown."""
     try:
         yield
     except NotExecuted as error:

@@ -590,14 +590,14 @@ class ReadStatus(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadLastCompaction(msgspec.Struct, frozen=True, gc=False):
-    """Read what `HashKV` needs to know of the last compaction. Answer: `LastCompaction`."""
+    """Read the facts about the last compaction that `HashKV` needs. Answer: `LastCompaction`."""
 
 
 class LastCompaction(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The history that the last compaction has covered."""
 
     previous_revision: int  # The compact revision before it; -1: none.
-    checksum: int = 0  # That of all changes after this revision, up to the present compact revision.
+    checksum: int = 0  # The checksum of all changes after `previous_revision`, up to the present compact revision.
 
 
 class AwaitsRevision(msgspec.Struct, frozen=True, gc=False):

@@ -35,7 +35,7 @@ _decode: Final = msgspec.msgpack.Decoder(LastCompaction).decode
 
 
 def change_checksum(row_key: bytes, row: bytes) -> int:
-    """The checksum of a row of the history. That of several rows is the sum of theirs."""
+    """The checksum of a row of the history. The checksum of several rows is the sum of their checksums."""
     return crc32(row, crc32(row_key))
 
 

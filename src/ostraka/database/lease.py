@@ -142,7 +142,7 @@ class Leases:
     def renew(self, lease: LeaseId, now: ClusterTime) -> int:
         """Move the deadline to one TTL from now. Returns the TTL, or 0 if the lease doesn't exist.
 
-        A lease that is due can still be renewed, since its keys still exist: but not after `begin_expiry`.
+        Until `begin_expiry`, a lease that is due can still be renewed, since its keys still exist.
         """
         known = self._by_id.get(lease)
         if known is None:
@@ -156,7 +156,7 @@ class Leases:
         return self._by_id.get(lease)
 
     def begin_expiry(self, lease: LeaseId) -> None:
-        """Keep a lease due for ever, since some of its keys were deleted. Renewals answer that it doesn't exist."""
+        """Keep a lease due forever, since some of its keys were deleted. Renewals answer that it doesn't exist."""
         known = self._by_id[lease]
         known.ttl = 0
         self._table.put(row_key(lease), _encode(known))

@@ -175,7 +175,7 @@ class Database:
         self._index = self._position = 0  # The present entry, and the position of the present request in it, from 1.
         self._now: ClusterTime = 0  # The cluster time of the present entry.
         self._changes: list[Change] = []
-        self._budget = ResultBudget()  # That of the present entry.
+        self._budget = ResultBudget()  # The budget of the present entry.
         self._members_changed = False  # True if the present entry has changed members or their addresses.
         self._notices: list[Command] = []
         self._user = ""  # The user of the current command; "" if it has none.

@@ -56,7 +56,7 @@ MAX_POINT_READ_BYTES: Final = 4 << 20
 UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
 """A placeholder for a key's previous pair that was not read, or not kept. Only this pair has an empty key."""
 MAX_KEPT_VALUE_BYTES: Final = 1 << 10
-"""A `Change` keeps no larger previous value, since a short command can replace more data than fits into memory."""
+"""Maximum size of the previous value in a `Change`. A short command can replace more data than fits into memory."""
 
 _CHANGE_ID: Final = 9
 """The offset of a row's own change id."""
@@ -65,7 +65,7 @@ _LINKS: Final = _CHANGE_ID + CHANGE_ID_BYTES
 _LARGE_BYTES: Final = 4 << 10
 """Minimum size in bytes of a large row. It is decoded without a copy, and the result is not cached, to save memory."""
 _SPARE_PAIRS: Final = 16
-"""Pairs beyond twice its limit that a sorted read collects, so that it sorts less often."""
+"""Number of pairs that a sorted read collects beyond twice its limit, so that it sorts less often."""
 _LINK_FACTOR: Final = 64
 """Level n links to changes whose number is a multiple of this factor's n-th power."""
 _FIRST_HEADER: Final = bytes([0, 0, 0, 0, 0, 0, 0, 0, 1])

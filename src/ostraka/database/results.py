@@ -23,7 +23,7 @@ MAX_READ_ROWS = 4_000_000  # Rows that the comparisons and ranges of one command
 MAX_STORED_RESULT_BYTES = 4 << 20  # A session stores no reply with larger results.
 SMALL_RESULT_BYTES: Final = 64 << 10  # Results up to this size are built on all members, so that they can be compared.
 MAX_DELETED_BYTES = 16 << 20  # Long keys that one log entry deletes. That takes 13 times as much memory.
-SHORT_KEY_BYTES: Final = 256  # Only the further bytes of a key count for that limit.
+SHORT_KEY_BYTES: Final = 256  # Only a key's bytes beyond this length count for that limit.
 PAIR_BYTES: Final = mvcc.PAIR_BYTES
 
 
@@ -65,7 +65,7 @@ class Cost:
 
     def add(self, table: TableView, operations: Iterable[object], revision: int) -> None:
         """Count valid operations. `revision`: the store's current one."""
-        puts: list[tuple[bytes, int]] = []  # Those since the last read. Most commands have no read after them.
+        puts: list[tuple[bytes, int]] = []  # The puts since the last read. Most commands have no read after them.
         for operation in operations:
             if type(operation) is Put:
                 size = len(operation.value)
@@ -125,7 +125,7 @@ class Cost:
 
 
 class ResultBudget:
-    """Decides for the commands of a log entry if they are executed, and if their results are built."""
+    """The result limits of one log entry. Decides if each command is executed, and if its results are built."""
 
     def __init__(self, strict: bool = True) -> None:
         """`strict`: commands above the limits are refused.

@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 encode: Final = msgspec.msgpack.Encoder().encode
 
-MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Levels. An object has more, so that it can store its arguments.
+MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Nesting levels. An object may have more, to store its arguments.
 
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
@@ -110,7 +110,7 @@ class Method:
             if not is_flat and Shape(result).has_sets:
                 result = in_order(result, is_exact, self._returns_sets or isinstance(result, set | frozenset))
         except TooDeep as error:
-            if is_exact:  # Where encoding fails would depend on the stack, which differs between replicas.
+            if is_exact:  # Without a limit, the encoding would fail at a depth that differs between replicas.
                 raise ValueError(f"the result of {self.full_name} can't be returned: {error}") from None
         return msgspec.Raw(encode(result))
 
@@ -123,7 +123,7 @@ class Method:
         try:
             encoded = encode((self.key, arguments))
             if not self._fits(*arguments):
-                # Each level has a byte at least.
+                # Each level takes at least one byte.
                 if len(encoded) > MAX_ARGUMENT_DEPTH and len(Shape(arguments).types) > MAX_ARGUMENT_DEPTH + 1:
                     raise TooDeep
                 self._decode_call(encoded)  # This finds wrong types before the call is sent to the replicas.
@@ -206,7 +206,7 @@ def failure_of(error: BaseException, is_exact: bool = True) -> Failed:
 
 
 def _printable(text: str) -> str:
-    """Escape the surrogates of a text, which UTF-8 lacks."""
+    """Escape the surrogates of a text, which UTF-8 can't encode."""
     return text.encode(errors="backslashreplace").decode()
 
 

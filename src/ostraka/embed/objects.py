@@ -46,7 +46,7 @@ EXACT: Final = b"\xc1"
 """Begins the lists of calls since `VERSION_12`, so that each call of a journal is repeated by its own rules."""
 
 TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
-MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as this size at least.
+MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as at least this size.
 
 MAX_UNSTORED_BYTES: Final = 64 << 20  # From this size of the journal on, calls are refused if a checkpoint fails.
 MAX_REPEATED_CALLS: Final = 16  # When failures have repeated more calls in total, the object's state is saved.
@@ -161,7 +161,7 @@ class ReplicatedObjects:
         calls = encoded if self._certified else encoded.removeprefix(EXACT)  # PBFT clusters stay at version 1.
         try:
             return self._decode_calls(calls)
-        except RecursionError:  # Older programs send all that their stack can encode, and this one may be deeper.
+        except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.
             limit = sys.getrecursionlimit()
             sys.setrecursionlimit(2 * limit)
             try:
@@ -194,7 +194,7 @@ class ReplicatedObjects:
                 results.append(None if result is None else encode_result(result, is_exact))
             except BaseException as error:
                 if isinstance(error, MemoryError) or is_from_signal(error):
-                    raise  # Other replicas may have memory, or no signal. So this one ends, and repeats the call later.
+                    raise  # Other replicas may not get this error. So this one ends, and repeats the call later.
                 unchanged = unchanged or self._decode(encoded)
                 self._undo(target, unchanged, len(results))
                 is_due = not is_exact or target.repeated > MAX_REPEATED_CALLS

@@ -56,7 +56,7 @@ def _has_other_sets(value: Any) -> bool:
 
 
 def _are_numbers(values: Iterable[Any]) -> bool:
-    """True if the hashes of these values are the same in each process. That of NaN is its address."""
+    """True if the hashes of these values are the same in each process. The hash of NaN is its address."""
     for each in values:
         if names := field_names(type(each)):
             is_number = hash(each) != object.__hash__(each) and _are_numbers(getattr(each, name) for name in names)

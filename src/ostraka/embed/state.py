@@ -49,7 +49,7 @@ class StateFormat:
         self._unchanged_types: Final = {name: _unchanged_by(hint) for name, hint in hints.items()}
         self._decoders: Final[dict[str, msgspec.msgpack.Decoder[Any]]] = {}
         for name, hint in hints.items():
-            with contextlib.suppress(TypeError):  # msgspec lacks this type, so the attribute will be tagged.
+            with contextlib.suppress(TypeError):  # msgspec does not support this type, so the attribute will be tagged.
                 self._decoders[name] = msgspec.msgpack.Decoder(hint)
         self.initial: Final = self.snapshot(instance)
 

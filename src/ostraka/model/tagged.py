@@ -1,7 +1,7 @@
 """The tagged encoding: a program's own values with their types, for values that annotations don't describe.
 
-It is msgpack. A scalar that msgpack has stands for itself. Any other value is a list: the name of its type, and its
-parts. A second reference to a mutable value is a list with the number of that value.
+It is msgpack. A scalar that msgpack supports is stored as it is. Any other value is a list: the name of its type, and
+its parts. A second reference to a mutable value is a list with the number of that value.
 
 Pickle would do the same. But its bytes differ between processes, so PBFT's members could not compare them, and whoever
 can write such bytes can execute any code. Here, only the types of `_TYPES`, enums, named tuples and records are built.
@@ -26,7 +26,7 @@ import msgspec
 
 from ostraka.model.shapes import SCALARS, Shape, field_names, is_mutable, set_field
 
-SMALLEST, LARGEST = -(1 << 63), (1 << 64) - 1  # The integers that msgpack has.
+SMALLEST, LARGEST = -(1 << 63), (1 << 64) - 1  # The integers that msgpack supports.
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _DAY: Final = ("year", "month", "day")

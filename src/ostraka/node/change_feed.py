@@ -5,8 +5,8 @@ change waits here until all earlier ones are known. All changes up to the ledger
 hold: the replicas of all data groups have applied the entries that the ledger names, and no committed transaction has
 locks. Only local replicas are read, so this needs no messages.
 
-The feed observes the changes while the groups apply them. Those that it has not observed, or not kept, are only in the
-history. It publishes nothing until it has passed all of them, and tells the watches to read the history instead.
+The feed observes the changes while the groups apply them. Changes that it has not observed, or not kept, are only in
+the history. It publishes nothing until it has passed all of them, and tells the watches to read the history instead.
 
 Evidence: tests/node/test_change_feed.py.
 """
@@ -163,7 +163,7 @@ class ChangeFeed:
         """Publish the changes up to the last revision up to which all of them are known."""
         self._turn_is_due = False
         before, awaited, complete = self.revision, self._snapshot, self._complete_revision()
-        if awaited is not None and self._snapshot is None:  # The ledger may be further, and get no more entries.
+        if awaited is not None and self._snapshot is None:  # The ledger may be ahead, and get no more entries.
             complete = max(complete, self._complete_revision())
         if complete <= before:
             self._publish((), before)  # Watches that wait for a readable history try again.

@@ -21,7 +21,7 @@ GRPC_BOUNDS: Final[tuple[float, ...]] = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.
 BUCKET_BOUNDS: Final = tuple(
     sorted({*OWN_BOUNDS, *RANGE_BOUNDS, *MILLISECOND_BOUNDS, *DEFRAGMENTATION_BOUNDS, *GRPC_BOUNDS, inf})
 )
-"""The bounds by which all histograms count. Each metric shows some of them."""
+"""The bucket bounds of all histograms. Each metric shows some of them."""
 
 
 class Histogram:

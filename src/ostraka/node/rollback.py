@@ -4,9 +4,9 @@ The copy is consistent, so the member itself can't see the loss. But each of its
 of its write-ahead log, and the others remember that. If a later process of the member begins with a shorter log, they
 tell it (`wire.Witnessed`), and drop its messages until it has begun to recover its log.
 
-The member compares each report with the log that it found at its start. An intact log has all that was ever durable, so
-a late or repeated report raises no false alarm. A log that has lost records continues in a higher generation, which
-counts as longer than all logs of lower ones. So a known loss is not reported again.
+The member compares each report with the log that it found at its start. An intact log has every record that was ever
+durable, so a late or repeated report raises no false alarm. A log that has lost records continues in a higher
+generation, which counts as longer than all logs of lower ones. So a known loss is not reported again.
 
 Evidence: tests/node/test_rollback.py. Guarantees and limits: docs/decisions/0023-others-detect-a-rollback.md.
 """

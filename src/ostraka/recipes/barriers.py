@@ -127,7 +127,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
         return revision
 
     async def _await_round(self) -> tuple[int, int]:
-        """Wait until the round begins. Returns the revision (0: this client is too many), and the number of clients."""
+        """Wait until the round begins. Returns the revision (0: the round is full), and the number of clients."""
         while True:
             if self.lost.is_set():
                 raise NotOwner(f"the place at {self.name!r} was lost: {self.lost.reason}")

@@ -220,7 +220,7 @@ def in_thread(callback: OnChange) -> mirror.OnChange:
             try:
                 callback(change)
             except BaseException as raised:  # noqa: BLE001 - the callback is the user's, and `AsyncMirror` logs this.
-                error = RuntimeError("the callback has raised an exception")  # A future can't have each kind.
+                error = RuntimeError("the callback has raised an exception")  # A future can't hold every exception.
                 error.__cause__ = raised
             if not loop.is_closed():
                 loop.call_soon_threadsafe(settle, error)

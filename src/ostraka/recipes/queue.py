@@ -45,7 +45,7 @@ from ostraka.recipes.base import WAIT_TIMEOUT, commit
 
 FULL_PAUSE: Final = 1.0  # Seconds between two attempts while the database is full.
 
-_ITEM: Final = re.compile(rb"\d+-[0-9a-f]{8}|\d{19}")  # The end of an item's key: of this module, or of Go.
+_ITEM: Final = re.compile(rb"\d+-[0-9a-f]{8}|\d{19}")  # The end of an item's key, in our format or in Go's.
 
 log = logging.getLogger("ostraka.recipes")
 
@@ -169,7 +169,7 @@ class _Search:
     """A search for the items of a queue, in their order. Other keys may have the same prefix."""
 
     def __init__(self, read: Callable[[Get], Awaitable[RangeResult]], queue: bytes, skipped: Container[bytes]) -> None:
-        self.revision = 0  # That of the first read. Later changes may have been missed.
+        self.revision = 0  # The revision of the first read. Later changes may have been missed.
         self._read: Final = read
         self._prefix: Final = queue + b"/"
         self._skipped: Final = skipped

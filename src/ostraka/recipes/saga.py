@@ -28,7 +28,7 @@ from ostraka.recipes.base import RETRY_PAUSE
 
 FIRST_RETRY_PAUSE: Final = 0.1  # Seconds before a failed step is repeated. The pause doubles for each further attempt.
 MAX_RETRY_PAUSE: Final = 10.0  # Maximum seconds before an attempt.
-MAX_FAILURE_BYTES: Final = 1000  # Of the reason in a record. JSON's escapes may double it.
+MAX_FAILURE_BYTES: Final = 1000  # Maximum length of the reason in a record. JSON's escapes may double it.
 
 _DATA: Final = ""  # The name of the saga's data among the results. No step has it.
 
@@ -366,7 +366,7 @@ class _Run:
     async def save(self, progress: Progress, step: Step | None = None) -> None:
         """Write the record and the step's writes in one transaction, if this process still holds the lock.
 
-        Raises Interrupted if it doesn't: then another process continues the saga.
+        Raises Interrupted if the lock is lost: then another process continues the saga.
         """
         change, following = secrets.token_hex(8), self._saga._following(progress)
         value = msgspec.json.encode(msgspec.structs.replace(progress, change=change, following=following))
@@ -414,7 +414,7 @@ async def _call(act: Action, step: Step) -> Any:
 def _in_thread(act: Action, step: Step) -> Any:
     try:
         return act(step)
-    except StopIteration as error:  # A future can't have this exception, and would never end.
+    except StopIteration as error:  # A future can't hold this exception, and would never end.
         raise RuntimeError("the step has raised StopIteration") from error
 
 

@@ -560,7 +560,7 @@ class HeldRanges(msgspec.Struct, frozen=True, gc=False):
     floor: Timestamp
     compacted: Timestamp
     is_sweeping: bool = False  # True while compacted versions are being removed.
-    newest: Timestamp = 0  # The group has written no later version, also none that it has removed since.
+    newest: Timestamp = 0  # The group has written no later version, counting removed ones.
 
 
 class ListPrepared(msgspec.Struct, frozen=True, gc=False):

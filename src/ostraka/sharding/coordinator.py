@@ -95,7 +95,7 @@ from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Togeth
 T = TypeVar("T")
 
 WRITE_MEMORY_FACTOR: Final = 8
-"""Writes count with this multiple of their size for the memory of requests, since each step makes copies of them."""
+"""The factor by which writes count towards the memory of requests, since each step makes copies of them."""
 
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
@@ -132,7 +132,7 @@ class Gateway:
         self._cleanup: Final = Cleanup(ledger, self.data)
         self._moves: Final = Moves(ledger)
         self.balancer: Final = Balancer(ledger, self.data)
-        self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # Those in the ledger, by the request that commits.
+        self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
 
     # ---- Reads -------------------------------------------------------------------------------------------------------

@@ -54,7 +54,7 @@ def require(ledger: GroupId, version: int) -> Work[None]:
 
 
 def close(ledger: GroupId) -> Work[Timestamp]:
-    """Refuse all requests for ever, before the keyspace is deleted. Returns its revision."""
+    """Refuse all requests forever, before the keyspace is deleted. Returns its revision."""
     try:
         yield from require(ledger, CLOSED)
     except TimedOut:

@@ -11,12 +11,12 @@ MAX_INSERTED_KEYS: Final = 256
 
 
 class SortedKeys:
-    """The keys of a dict in their order. They are sorted only when a range is requested, which most keys never see."""
+    """The keys of a dict in their order. They are sorted only when a range is requested, so most keys never are."""
 
     def __init__(self, items: Mapping[bytes, Any]) -> None:
         """Call `add` for each key that is added to `items` later. Removals need no call."""
         self._items: Final = items
-        self._sorted: list[bytes] | None = None  # None: they must be sorted again. It may have removed keys.
+        self._sorted: list[bytes] | None = None  # None: they must be sorted again. May contain removed keys.
         self._added: Final[list[bytes]] = []
 
     def add(self, key: bytes) -> None:

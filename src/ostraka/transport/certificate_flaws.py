@@ -1,7 +1,7 @@
 """Finds flaws in a program's own certificates, for a warning at its start.
 
 Go accepts some certificates that OpenSSL refuses. They work with etcd, and OpenSSL's errors don't name their flaw.
-They are no reason to refuse the start, because etcd's clients still accept them.
+The program still starts with them, because etcd's clients still accept them.
 """
 
 from __future__ import annotations

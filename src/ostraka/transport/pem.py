@@ -38,7 +38,7 @@ class Certificate(NamedTuple):
 
     data: bytes
     serial_number: int
-    fields: x509.Certificate  # All but the serial number: see `parse_certificate`.
+    fields: x509.Certificate  # All fields except the serial number: see `parse_certificate`.
 
     @property
     def id(self) -> CertificateId:

@@ -75,7 +75,7 @@ class TcpNetwork:
         """
         self.credentials: Final = credentials or Credentials(TlsConfig(is_peer=True))
         self.with_tls: Collection[socket.socket] = ()  # The sockets that use TLS.
-        self.also_plain: Collection[socket.socket] = ()  # Those of them that also accept callers without TLS.
+        self.also_plain: Collection[socket.socket] = ()  # The TLS sockets that also accept callers without TLS.
         self.loop: Final = loop
         self.hello = hello
         self.admit = admit

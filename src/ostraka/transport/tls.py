@@ -302,7 +302,7 @@ class Credentials:
         config = self.config
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         # As in Go, only alternative names count (RFC 9525 §2). But earlier releases accepted the CommonName, and their
-        # clusters must survive an upgrade. So a member accepts from others what it asks them to accept.
+        # clusters must survive an upgrade. So a member without such names accepts others' CommonName.
         context.hostname_checks_common_name = own is not None and not own["subjectAltName"]
         if config.client_cert_file is not None:
             calling = self._load_key_pair(context, "client-", config.client_cert_file, config.client_key_file)

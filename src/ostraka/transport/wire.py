@@ -121,7 +121,7 @@ class DiskChecked(Frame, frozen=True, gc=False, tag=7):
 class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
     """The longest log that the receiver has shown to the sender, with the fields of `ConsensusMessage`.
 
-    It is no `Frame`, because the sender updates it in place.
+    It is not a `Frame`, because the sender updates it in place.
     """
 
     group: GroupId  # The default group.

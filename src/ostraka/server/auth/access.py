@@ -76,7 +76,7 @@ class AccessControl:
         return Caller(name, self.state.revision) if name else NOBODY
 
     def identify_token(self, text: str) -> Caller | Refusal:
-        """The caller with this token. A JSON Web Token ends with each change of users or roles, also that of root."""
+        """The caller with this token. A JSON Web Token ends with each change of users or roles, even for root."""
         token = text.partition(",")[0].removeprefix("Bearer ")  # Several values are joined by commas.
         caller = self.tokens.caller(token, self.state)
         if caller is None:

@@ -569,7 +569,7 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.spent = HEAVY_CLIENT_TIME // 2  # New clients get less time, since there may be many.
 
     def _serve_plain(self, call: ServerCall) -> Receiver:
-        from ostraka.server.connections.http2_bridge import Http2Bridge  # Members with only gRPC save its memory.
+        from ostraka.server.connections.http2_bridge import Http2Bridge  # A late import saves memory with only gRPC.
 
         return Http2Bridge(call, self._make_plain(), self.transport)
 

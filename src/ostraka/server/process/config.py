@@ -84,7 +84,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     )
     strict_reconfig_check: bool = True  # False: members can be added while too few others are running.
     existing: bool = False  # True for a member that joins a running cluster: it never starts a new one.
-    discovers: bool = False  # True if a member without data finds out whether to found or to join: see `discovery`.
+    discovers: bool = False  # True if `discovery` decides whether a member without data founds or joins.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
     token: str = DEFAULT_TOKEN
     consensus: str = "raft"  # One of `consensus.engines.ENGINES`.

@@ -226,7 +226,7 @@ class DiskSpaceMonitor:
         """Update the room in the quota. Returns the size of the data."""
         member, host = self._member, self._member.host
         used = member.measure_quota()
-        if used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Room was made.
+        if used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Space was freed.
             self._refused = 0, 0
         if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:
             self._flushing = True

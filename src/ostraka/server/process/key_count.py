@@ -13,7 +13,7 @@ from ostraka.server.services.member import Member
 
 KEYS_PER_STEP: Final = 500
 STEP_INTERVAL: Final = 2 * MILLISECOND
-STEPS_AT_ONCE: Final = 10  # Steps during a request for the number, so that the first one gets it for few keys.
+STEPS_AT_ONCE: Final = 10  # Steps per request for the number. With few keys, the first request gets it.
 
 _FIRST_ROW, _END = present_rows(b"", OPEN_END)
 

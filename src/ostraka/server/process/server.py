@@ -1,6 +1,6 @@
 """The server process: it creates the real clock, disk, store and network, and runs node and services on them.
 
-A crash at any moment is as safe as an orderly stop, which only saves clients waiting and unknown outcomes. The
+A crash at any moment is as safe as an orderly stop, which only spares clients delays and unknown outcomes. The
 garbage collector ignores all objects that exist at the start, and rarely checks the others, since the hot path makes no
 cycles. The interpreter's switch interval is shortened. Otherwise the thread that has finished an fsync could wait up to
 5 ms before it can report that.
@@ -155,7 +155,7 @@ class Server:
         self._metrics: Final = NodeMetrics()
         self._dice: Final = random.SystemRandom()
         self._client_sockets: list[socket.socket] = []
-        self._only: dict[socket.socket, Only] = {}  # Those of them that serve only gRPC, or only HTTP.
+        self._only: dict[socket.socket, Only] = {}  # The sockets that serve only gRPC, or only HTTP.
         self._keyspace_sockets: dict[socket.socket, str] = {}  # The sockets for one keyspace, with its name.
         self._metrics_sockets: list[socket.socket] = []
         self._tls_sockets: set[socket.socket] = set()
@@ -524,7 +524,7 @@ class Server:
             self._await_vote()
 
     def _await_vote(self) -> None:
-        """Serve clients once this member votes, unless it is to stay a learner. Before, it would refuse their calls."""
+        """Serve clients once this member votes, unless it is to stay a learner. Until then, it would refuse calls."""
         view = None if self.host.stopped else membership_view(self.host, self.group)
         if view is None:
             return

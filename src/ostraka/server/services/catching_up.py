@@ -32,7 +32,7 @@ LOCAL_READS: Final = frozenset(
         "/ostraka.v1.Signed/Watch",
     )
 )
-"""The methods that wait. Those for diagnosis, such as Status and MemberList, must also work without a quorum."""
+"""The methods that wait. Diagnostic ones, such as Status and MemberList, must also work without a quorum."""
 
 
 def any_behind(groups: Collection[Group]) -> bool:

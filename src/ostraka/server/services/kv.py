@@ -325,7 +325,7 @@ class KV:
             propose(self.member, call, asked, _Write(self.member, tally, call, pack).answered)
 
     def _size_error(self, call: ServerCall, command: DeleteRange | Txn, request: Request) -> Failure | None:
-        """The error for too large results, in a cluster whose members would execute the command all the same."""
+        """The error for too large results, in a cluster whose members would still execute the command."""
         member, whole = self.member, command if isinstance(command, Txn) else Txn((), (command,))
         failure: Failure | None = member.query(CheckSize(whole, request.client, request.number))
         return failure if failure is not None and member.access.command_refusal(call, command) is None else None
@@ -410,7 +410,7 @@ class _Compact(_Write):
 
 
 def _refusal_for(reply: Any) -> Refusal:
-    """The refusal for a reply that is no result of the call's method. A session may have stored it for another one."""
+    """The refusal for a reply that does not fit the call's method. A session may have stored it for another one."""
     return (reply.code, reply.message) if type(reply) is Failure else _NUMBER_USED
 
 

@@ -1,4 +1,4 @@
-"""Indexes of the queues of locks and elections, so that no change or caller costs more in a longer queue."""
+"""Indexes of the queues of locks and elections, so that the cost of a change or caller is the same in any queue."""
 
 from __future__ import annotations
 

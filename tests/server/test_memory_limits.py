@@ -10,7 +10,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database import mvcc
-from ostraka.database.commands import LeaseGrant, Put, encode
+from ostraka.database.commands import LeaseGrant, LeaseRevoke, Put, encode
 from ostraka.model.requests import Request
 from ostraka.server.auth.passwords import MAX_WAITING_CHECKS
 from ostraka.server.connections import backpressure
@@ -153,3 +153,15 @@ def test_a_supplied_hash_with_a_high_cost_is_refused(method, start):
     ask = METHODS[users.AUTH + method].request(name=name, hashedPassword=b64encode(start + b"." * 53))
     assert "lower cost" in world.call(users.AUTH + method, ask, token=token)[0].message
     users.administer(world, method, token, name=name, hashedPassword=b64encode(b"$2a$14$" + b"." * 53))
+
+
+def test_a_queue_with_long_keys_keeps_none_of_them():
+    world = World()
+    execute(world, LeaseGrant(1, 60), *(Put(b"l/%02d" % number + bytes(MB), b"", 1) for number in range(12)))
+    with at_most(8):
+        waiting = world.call(LOCK, METHODS[LOCK].request(name=b"l"))
+        world.settle()
+    assert not waiting
+    execute(world, LeaseRevoke(1))
+    world.settle()
+    assert waiting[0].status == Status.OK

@@ -14,10 +14,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from ostraka.database.digest import scan_in_slices
 from ostraka.errors import Corruption, OstrakaError, StorageError
 from ostraka.storage.memory_store import MemoryStore
 from ostraka.storage.rocks_store import RocksStore
 from ostraka.storage.table import Store, Table
+from tests.database.test_results import MB, at_most
 
 P = b"group-1/gen0/"  # As long as the prefix of a group.
 Loop = SimpleQueue[Callable[[], None]]
@@ -498,3 +500,13 @@ def test_a_scan_finds_large_rows_that_were_deleted_after_its_call(tmp_path: Path
     assert list(rows) == list(backwards) == [(b"ckey", row)]
     store.drop(P)
     store.close()
+
+
+def test_long_keys_are_counted_and_scanned_with_limited_memory(store: Store) -> None:
+    table = store.table(P)
+    for number in range(30):
+        table.put(b"%02d" % number + bytes(MB), b"")
+    table.commit()
+    with at_most(16):
+        assert table.count(b"0", b"9", 100) == (30, b"9")
+        assert sum(map(len, scan_in_slices(table, b"0", b"9"))) == 30

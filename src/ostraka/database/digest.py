@@ -36,6 +36,9 @@ MEAN_PIECE_BYTES = 1 << 20
 MAX_TRACKED_ROWS = 1 << 16
 """Maximum number of overwritten rows remembered between two digests. Above it, the next digest reads all rows."""
 
+SLICE_BYTES: Final = 4 << 20
+"""Size in bytes after which no further row is read at the same time."""
+
 SLICE_ROWS = 200
 """Rows that are read at a time, so that other work waits at most some milliseconds."""
 
@@ -154,7 +157,7 @@ class StateDigest:
         for rows in scan_in_slices(table.table, self._history_counted_to, _HISTORY[1]):
             self._append(rows)
             self._history_counted_to = rows[-1][0] + b"\0"
-            if len(rows) == SLICE_ROWS:
+            if _is_full(rows):
                 yield
         if self._uses_saved:
             self._save_history()
@@ -226,12 +229,27 @@ def ends_a_piece(key: bytes, value: bytes) -> bool:
 
 
 def scan_in_slices(table: Table, start: bytes, stop: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Read the rows from one key to another in lists of SLICE_ROWS. The table may be committed in between."""
-    while rows := list(islice(table.scan(start, stop), SLICE_ROWS)):
+    """Read the rows from one key to another in short lists. The table may be committed in between."""
+    while rows := _first_slice(table.scan(start, stop)):
         yield rows
-        if len(rows) < SLICE_ROWS:
+        if not _is_full(rows):
             return
         start = rows[-1][0] + b"\0"
+
+
+def _first_slice(found: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    rows, size = [], 0
+    for row in islice(found, SLICE_ROWS):
+        rows.append(row)
+        size += len(row[0]) + len(row[1])
+        if size >= SLICE_BYTES:
+            break
+    return rows
+
+
+def _is_full(rows: list[tuple[bytes, bytes]]) -> bool:
+    """True if more rows may follow this slice."""
+    return len(rows) == SLICE_ROWS or sum([len(key) + len(value) for key, value in rows]) >= SLICE_BYTES
 
 
 def digest_of(table: Table) -> bytes:

@@ -24,7 +24,7 @@ class Backing(Protocol):
 
     def read(self, key: bytes) -> bytes | None: ...
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]: ...
-    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
+    def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         """The first keys with start ≤ key < stop, up to the limit `most`. Much faster than `items`."""
 
     def write(self, batch: Batch, appended: Batch) -> None:

@@ -127,9 +127,9 @@ class MemoryStore:
         found = [(key, self._resolve(values[key])) for key in keys[bisect_left(keys, start) : bisect_left(keys, stop)]]
         return reversed(found) if reverse else iter(found)
 
-    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
+    def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         first = bisect_left(self._keys, start)
-        return self._keys[first : min(first + most, bisect_left(self._keys, stop))]
+        return iter(self._keys[first : min(first + most, bisect_left(self._keys, stop))])
 
     def write(self, batch: Batch, appended: Batch) -> None:
         batch = appended | batch

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from heapq import merge
+from itertools import islice
 from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
@@ -76,11 +77,11 @@ class RocksReader:
     def view(self) -> View:
         return _ReaderView(self, _View(self._families))
 
-    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
+    def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         apart = self._families.may_be_apart(start, stop)
         families = self._families.all() if apart else [self._families.common]
         try:
-            return sorted(key for family in families for key in _first_keys(family, start, stop, most))[:most]
+            yield from islice(merge(*[_keys_between(family, start, stop) for family in families]), most)
         except Exception as error:
             raise self._failure(error) from error
 
@@ -383,17 +384,15 @@ class _ReaderView:
         return self._reader.original(self._view, key)
 
 
-def _first_keys(family: Any, start: bytes, stop: bytes, most: int) -> list[bytes]:
-    """The first keys of a family between these two, at most so many. Raises RocksDB's errors."""
+def _keys_between(family: Any, start: bytes, stop: bytes) -> Iterator[bytes]:
+    """The keys of a family between these two. Raises RocksDB's errors."""
     iterator = family.iter()
     valid, key_of, move = iterator.valid, iterator.key, iterator.next
-    keys: list[bytes] = []
     iterator.seek(start)
-    while len(keys) < most and valid() and (key := key_of()) < stop:
-        keys.append(key)
+    while valid() and (key := key_of()) < stop:
+        yield key
         move()
     iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
-    return keys
 
 
 def _missing(key: bytes) -> Exception:

@@ -310,15 +310,15 @@ class Table:
         The end is `stop`, or an earlier key if the store has more than `most` rows before `stop`.
         """
         first, last = self._prefix + start, self._prefix + stop
-        keys = self._keys(first, last, most + 1)
-        if len(keys) > most:
-            last = keys.pop()
-        count, pending = len(keys), self._pending_between(first, last)
-        if pending:
-            stored = set(keys)
-            for key, value in pending:
-                count += (value is not None) - (key in stored)
-        return count, last[len(self._prefix) :]
+        count = replaced = 0
+        for key in self._keys(first, last, most + 1):  # They are not kept, since they may be very long.
+            if count == most:
+                last = key
+                break
+            count += 1
+            replaced += key in self._pending or key in self._appended
+        written = sum([value is not None for _, value in self._pending_between(first, last)])
+        return count - replaced + written, last[len(self._prefix) :]
 
     def commit(self) -> None:
         """Apply the pending writes atomically. If the writing of deferred copies has begun, write some of them."""

@@ -37,6 +37,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
+from ostraka.database.mvcc import current_rows, decode_pair
 from ostraka.database.users import NOBODY, Caller
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.machine import Outcome
@@ -47,7 +48,7 @@ from ostraka.server.auth.access import AccessControl
 from ostraka.server.services.calls import Tally, abort_all, refuse
 from ostraka.server.services.lease import new_id
 from ostraka.server.services.member import Member
-from ostraka.server.services.queue_index import ByQueue, QueueOrder
+from ostraka.server.services.queue_index import ByQueue, QueueOrder, key_id
 from ostraka.translation.locks import (
     FENCING_TOKEN,
     NOT_LEADER,
@@ -86,7 +87,7 @@ class LockQueue:
         self.host: Final = host
         self.group: Final = group
         self.calls: Final[dict[LockCall, None]] = {}
-        # The waiting callers, by the key whose deletion they wait for.
+        # The waiting callers, by the `key_id` of the key whose deletion they wait for.
         self._waiting: Final[dict[bytes, dict[LockWaiter, None]]] = {}
         self._names: Final[ByQueue[_Name]] = ByQueue()  # The names for which callers of this member have a key.
         self._reserved: Final[dict[ServerCall, int]] = {}  # The sizes of large callers.
@@ -121,14 +122,15 @@ class LockQueue:
             return None
 
     def predecessor(self, waiter: LockWaiter) -> bytes | None:
-        """The key that was created just before the waiter's; empty if there is none. None: this member has failed."""
+        """The `key_id` of the key that was created just before the waiter's, or empty. None: this member has failed."""
         name = self._names.get(waiter.name) or self._names.setdefault(waiter.name, _Name())
         name.waiters[waiter] = None
         if name.order is None:
-            found: RangeDone | None = self.query(Range(*queue_range(waiter.name), keys_only=True))
-            if found is None:
+            try:
+                name.order = QueueOrder(map(decode_pair, current_rows(self.group.table, *queue_range(waiter.name))))
+            except StorageError as failure:
+                self.host.fail(failure)
                 return None
-            name.order = QueueOrder(found.kvs)
         return name.order.before(waiter.token)
 
     def wait_for_deletion(self, waiter: LockWaiter, key: bytes) -> None:
@@ -158,7 +160,7 @@ class LockQueue:
                     if name.order is not None:
                         name.order.apply(change)
                 if change.new is None:
-                    self._check_soon(self._waiting.pop(change.key, ()))
+                    self._check_soon(self._waiting.pop(key_id(change.key), ()))
         except Exception as error:  # noqa: BLE001
             abort_all([each.call for each in self.calls], error)  # Any order may be wrong. It ends with its waiters.
 

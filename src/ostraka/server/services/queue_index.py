@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
+from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
 from ostraka.database.commands import KeyValue
@@ -12,6 +13,8 @@ from ostraka.model.machine import Change
 from ostraka.translation.locks import queue_range
 
 T = TypeVar("T")
+
+MAX_PLAIN_KEY_BYTES: Final = 256  # Of longer keys, only a hash is kept.
 
 
 class ByQueue(Generic[T]):
@@ -45,20 +48,26 @@ class ByQueue(Generic[T]):
         return [self._values[keys] for keys in self._index.containing(key)]
 
 
+def key_id(key: bytes) -> bytes:
+    """A short text that identifies a key. All keys of a queue together may not fit into memory."""
+    return key if len(key) <= MAX_PLAIN_KEY_BYTES else blake2b(key).digest().ljust(MAX_PLAIN_KEY_BYTES + 1)
+
+
 class QueueOrder:
-    """The keys of one queue, in the order of their creation."""
+    """The keys of one queue, each as its `key_id`, in the order of their creation."""
 
     def __init__(self, pairs: Iterable[KeyValue]) -> None:
-        self._created: Final = {pair.key: pair.create_revision for pair in pairs}
+        self._created: Final = {key_id(pair.key): pair.create_revision for pair in pairs}
         self._order: Final = sorted((revision, key) for key, revision in self._created.items())
 
     def apply(self, change: Change) -> None:
         """Follow the change of a key in this queue."""
+        key = key_id(change.key)
         if change.new is None:
-            del self._order[bisect_left(self._order, (self._created.pop(change.key), change.key))]
-        elif change.key not in self._created:
-            self._created[change.key] = change.new.create_revision
-            insort(self._order, (change.new.create_revision, change.key))
+            del self._order[bisect_left(self._order, (self._created.pop(key), key))]
+        elif key not in self._created:
+            self._created[key] = change.new.create_revision
+            insort(self._order, (change.new.create_revision, key))
 
     def before(self, revision: int) -> bytes:
         """The last key that was created before this revision; empty if there is none."""

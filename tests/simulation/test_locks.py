@@ -157,7 +157,7 @@ def forgets_renewals_at_a_restart(patch: Patch) -> None:
 
 
 def keeps_keys_of_expired_leases(patch: Patch) -> None:
-    patch.setattr(machine.Database, "_end_lease", lambda database, each: database._leases.remove(each))
+    patch.setattr(machine.Database, "_delete_keys", lambda database, keys: None)
 
 
 def grants_a_lock_to_everyone(patch: Patch) -> None:

@@ -30,6 +30,7 @@ from ostraka.buckets.values.bounded_counters import TooFewRights
 from ostraka.errors import (
     NotExecuted,
     OstrakaError,
+    OutcomeUnknown,
     PartlyWritten,
     Refused,
     RightsElsewhere,
@@ -235,13 +236,18 @@ class Writing(Task):
             replica.tasks.end(self)
             self._reply(self._failure())
             return
-        self._send_missing()
         self._sent += 1
         replica.tasks.wake(self, min(replica.now + resend_pause(self._sent), self._began + WRITE_TIMEOUT))
+        self._send_missing()
 
     def _send_missing(self) -> None:
         replica = self._replica
         owners = replica.owners(self._bucket, self._partition)
+        if replica.id not in owners.everyone:
+            # The new owners don't ask this member about retries. So they may have executed one, and must not get this.
+            replica.tasks.end(self)
+            self._reply(OutcomeUnknown("the key has moved to other members: repeat it with the same request id"))
+            return
         is_late = replica.now - self._began >= HINT_DELAY
         for owner in owners.everyone:
             if owner == replica.id or owner in self._durable:

@@ -220,6 +220,9 @@ class MemberChurn:
             member.group.propose(Request(encode(AddMember(new, (peer_url(new),), True))), added)
 
         # With buckets, a member must hand over its data first, which this interface does not know.
+        # Neither does it wait until the successor of an only voter has the logs of the sharded keyspaces.
+        if len(now.voters) == 1 and member.keyspaces is not None and member.keyspaces.known():
+            return
         if member.group is not None and member.buckets is None and now.voters and not now.outgoing:
             member.post(start)
 

@@ -56,7 +56,8 @@ class KeyspaceCalls:
     def draw_actions(self, dice: Dice) -> list[Action]:
         """The calls of a run. Each run has puts."""
         reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.watch_briefly)
-        return [self.put, *draw_weights(dice, (self.put, self.delete, self.txn, self.compact, *reads))]
+        drawn = draw_weights(dice, (self.put, self.delete, self.txn, self.compact, *reads))
+        return [self.put, *drawn, *[self.keep_compacting] * (roll(dice, 3) == 0)]
 
     @contextmanager
     def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
@@ -116,7 +117,17 @@ class KeyspaceCalls:
         )
 
     async def compact(self, caller: Caller) -> None:
-        revision = self._old_revision(caller.dice) if roll(caller.dice, 2) else max(self._revisions)
+        await self._compact(caller, self._old_revision(caller.dice))
+
+    async def keep_compacting(self, caller: Caller) -> None:
+        """Compact to the newest revision again and again for a while, as a very short retention does."""
+        for _ in range(20):
+            if max(self._revisions) not in self._compactions:
+                with suppress(OstrakaError):
+                    await self._compact(caller, max(self._revisions))
+            await asyncio.sleep(0.04)
+
+    async def _compact(self, caller: Caller, revision: int) -> None:
         self._compactions.append(revision)
         try:
             with caller.calling("compact", f"{revision} in {self.name or 'default'}"):
@@ -261,7 +272,7 @@ class ShardedCalls(KeyspaceCalls):
             call.puts, call.deletions = puts, deletions if spans else []
             if not spans:
                 self._judge.unbound.add(call.name)
-            if roll(caller.dice, 2):
+            if roll(caller.dice, 4) == 0:
                 call.revision = (await client.transactional(run)()).revision
             else:
                 async with client.transaction() as transaction:

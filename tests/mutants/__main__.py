@@ -28,6 +28,9 @@ DEFAULT_SEEDS = 20
 TRIAL_TIMEOUT = 240
 """Seconds for one mutant. A mutant that never ends counts as found if its tests have failed before."""
 
+MIX_SEED_TIMEOUT = 4
+"""Further seconds for each seed of the workload mix, whose runs take longer."""
+
 BEGIN, END = (
     "<!-- mutants: `make mutants WRITE=1` writes these lines, NAMES=... only some of them -->",
     "<!-- mutants end -->",
@@ -68,6 +71,7 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
     """Apply the mutant, and run its tests and the simulator."""
     began = time.monotonic()
     seeds = (mutant.seeds or DEFAULT_SEEDS) if simulator else 0
+    timeout = TRIAL_TIMEOUT + (MIX_SEED_TIMEOUT * seeds if mutant.workload == "mix" else 0)
     asked = json.dumps(
         {
             "engine": mutant.engine,
@@ -89,7 +93,7 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
             command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         try:
-            said, wrong = process.communicate(timeout=TRIAL_TIMEOUT)
+            said, wrong = process.communicate(timeout=timeout)
         except subprocess.TimeoutExpired:
             process.kill()
             said, wrong = process.communicate()

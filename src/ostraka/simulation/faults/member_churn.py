@@ -219,11 +219,10 @@ class MemberChurn:
             assert member.group is not None, "called in a turn of its process"
             member.group.propose(Request(encode(AddMember(new, (peer_url(new),), True))), added)
 
-        # With buckets, a member must hand over its data first, which this interface does not know.
-        # Neither does it wait until the successor of an only voter has the logs of the sharded keyspaces.
-        if len(now.voters) == 1 and member.keyspaces is not None and member.keyspaces.known():
-            return
-        if member.group is not None and member.buckets is None and now.voters and not now.outgoing:
+        # With buckets, the old member must hand over its data first. With sharded keyspaces, the new one must get their
+        # logs first, since it accepts no connection of a removed leader. This interface waits for neither.
+        is_plain = member.buckets is None and member.keyspaces is not None and not member.keyspaces.known()
+        if member.group is not None and is_plain and now.voters and not now.outgoing:
             member.post(start)
 
     def _replaced(self, error: OstrakaError | None) -> None:

@@ -11,8 +11,10 @@ from collections import Counter
 import pytest
 
 from ostraka.consensus.engines import ENGINES
+from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Digest
+from ostraka.simulation.workloads.programs import Programs
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
 FEATURES = ("put: ok", "create keyspace: ok", "an event received", "bucket add: ok")
@@ -38,3 +40,17 @@ def test_a_seed_repeats_its_run_with_and_without_a_trace():
         world.run()
     assert str(digests[0]) == str(digests[1])
     assert (worlds[0].events, worlds[0].counts) == (worlds[2].events, worlds[2].counts)
+
+
+def test_a_run_does_not_depend_on_the_real_process(monkeypatch):
+    class Locking(Programs):
+        async def program(self, client, number):
+            async with client.lock("door") as lock:
+                values.add((await client.get(lock.key)).value)
+
+    values = set()
+    for process in (7, 1234567):
+        monkeypatch.setattr("ostraka.client.locks.getpid", lambda process=process: process)
+        monkeypatch.setattr("ostraka.client.locks.gethostname", lambda process=process: f"host{process}")
+        World(1, workload=Locking, nodes=1, calls=5, faults=[]).run(SECOND // 10)
+    assert len(values) == 1

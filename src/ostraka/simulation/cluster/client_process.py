@@ -50,6 +50,8 @@ class ClientProcess:
         self._surroundings: Final[dict[str, Any]] = {
             "now": lambda: queue.now,
             "clock": lambda: queue.now * (1 + self.clock_drift / MILLION) / SECOND,
+            "gethostname": lambda: "simulated",
+            "getpid": lambda: 1,
             "random": dice,
             "secrets": _Secrets(dice),
             "time": _Time(queue),
@@ -165,7 +167,7 @@ class ClientProcess:
 
     @contextmanager
     def _simulated_surroundings(self) -> Iterator[None]:
-        """Replace the clocks and random sources of the client's modules."""
+        """Replace the clocks, the random sources and the process's name in the client's modules."""
         replaced = [(names, name, names[name]) for names, name in _replaceable(self._surroundings)]
         for names, name, _ in replaced:
             names[name] = self._surroundings[name]

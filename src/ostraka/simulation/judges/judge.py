@@ -228,11 +228,10 @@ class Judge:
     def _has_recovered(self, node: NodeId) -> bool:
         """True once, when a damaged node has recovered. After the loss of its table, it opens its keyspaces late."""
         member = self._world.members[node]
-        if (
-            member.host is None
-            or member.keyspaces is None
-            or len(member.keyspaces.open()) < len(member.keyspaces.known())
-        ):
+        if member.host is None:
+            return False
+        running = [each.keyspaces for each in self._world.members.values() if each.keyspaces is not None]
+        if any(keyspace.ledger not in member.host.groups for each in running for keyspace in each.known()):
             return False
         return self._world.damage_limits.check_recovered(node, member.host.groups.values())
 

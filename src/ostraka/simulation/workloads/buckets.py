@@ -78,6 +78,7 @@ class BucketClients(RecordedWorkload):
             raise ConfigurationError("PBFT does not run this workload; use raft or multipaxos")
         super().__init__(world, dice)
         self.types = TYPES
+        self.loses_disk = False  # True: one member will be dropped from the ring.
         self._memories: Final[dict[int, Memory]] = {}
         self._client = 0  # The client whose next operation is chosen.
         self.replicas = min(3, len(world.nodes))
@@ -151,6 +152,7 @@ class BucketClients(RecordedWorkload):
 
     def _lose_disk(self, node: NodeId) -> None:
         """Lose one disk at some time. An operator then replaces its member."""
+        self.loses_disk = True
         when = self._world.now + roll(self._dice, self.min_fault_duration // 2)
         self._world.at(when, partial(self._world.destroy, node))
         self._world.at(when + SECOND, partial(self._replace, node, len(self._world.nodes)))

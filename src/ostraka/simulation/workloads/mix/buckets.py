@@ -217,7 +217,7 @@ class BucketCalls(BucketClients):
         client, actions = caller.client(), etcd.BucketChangeRingRequest
         ring = (await client.call(f"{_SERVICE}/List", etcd.BucketListRequest())).members
         member = pick(caller.dice, self._world.nodes)
-        leaves = len(ring) > self.replicas and roll(caller.dice, 3)
+        leaves = len(ring) > self.replicas + self.loses_disk and roll(caller.dice, 3)
         action, domain = (actions.LEAVE, "") if leaves else (actions.JOIN, pick(caller.dice, ("", "a", "b")))
         if member not in self._world.destroyed:
             with caller.calling("leave the ring" if leaves else "join the ring", f"n{member} {domain}"):

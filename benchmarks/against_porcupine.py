@@ -31,7 +31,7 @@ SOURCE: Final = Path(__file__).with_name("porcupine")
 TIMED: Final = """\
 import resource, sys
 from ostraka.checkers import linearizability
-from ostraka.cli.check import check
+from ostraka.cli.commands.tools.check import check
 search = linearizability.check
 
 def cpu():  # time.process_time() is coarse under a CPU limit.

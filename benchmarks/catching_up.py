@@ -15,9 +15,9 @@ from typing import NamedTuple, TypeVar
 from versus.main import REPOSITORY, progress
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node, choose_addresses
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import Cluster, Node, choose_addresses
 
 WRITERS = 128
 MAX_WAIT = 180.0

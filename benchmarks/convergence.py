@@ -28,9 +28,9 @@ from versus.usage import describe_machine
 from buckets import create
 from ostraka.api import etcd
 from ostraka.buckets.placement import PARTITIONS
-from ostraka.cli.cluster import Node
-from ostraka.cli.proxies import Proxied
 from ostraka.client import Client
+from ostraka.harness.cluster import Node
+from ostraka.harness.proxies import Proxied
 
 BUCKET = "bench"
 MAX_SECONDS = 30

@@ -31,8 +31,8 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from tests.dashboard.browser import Browser
 
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import Client, Put
+from ostraka.harness.cluster import Cluster, Node
 
 KEYS_PER_TRANSACTION = 125
 PAGES = {  # The path of each page, and a text that only this view has.

@@ -47,10 +47,10 @@ from versus.main import REPOSITORY, find_ostraka, positive, positive_int, progre
 from versus.report import Row, Sample
 from versus.usage import describe_machine
 
-from ostraka.cli.cluster import Cluster as Loopback
 from ostraka.client import AsyncClient
 from ostraka.consensus.engines import ENGINES
 from ostraka.consensus.pbft.certificates import Kind
+from ostraka.harness.cluster import Cluster as Loopback
 from ostraka.model import effects, events
 from ostraka.model.effects import Claim
 from ostraka.model.engine import Consensus, Engine, Settings

@@ -15,19 +15,19 @@ import msgspec
 import rocksdict
 
 from ostraka.backup.new_directory import write_directory
-from ostraka.cli.cluster import Cluster
-from ostraka.cli.serve import configure
+from ostraka.cli.serve.command import configure
 from ostraka.database.commands import COMMAND_VERSION, KeyValue
 from ostraka.database.mvcc import encode_change_id, next_header
 from ostraka.database.state import STATE_KEY, DatabaseState
+from ostraka.harness.cluster import Cluster
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.state_location import Descriptor
+from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.birth_record import Birth
-from ostraka.storage.families import Families
 from ostraka.storage.identity import Identity
-from ostraka.storage.rocks import MEMTABLE_BYTES, new_cache, tuned
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table.families import Families
+from ostraka.storage.table.rocks import MEMTABLE_BYTES, new_cache, tuned
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY
 
 AT_ONCE = 1000  # Puts in a transaction.
 FACTOR, MODULUS = 7_919, 100_000_007  # See `key`. With them, the keys are not put in the order of their names.

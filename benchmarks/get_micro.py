@@ -17,7 +17,7 @@ import uvloop
 from http2_micro import block
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import free_ports
+from ostraka.harness.cluster import free_ports
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.server import Server, tune_garbage_collector
 from ostraka.transport.http2 import PREFACE

@@ -34,7 +34,7 @@ from versus.report import Sample
 from versus.usage import await_idle, describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Put
-from ostraka.storage.rocks_store import MISSES_BEFORE_INDEX
+from ostraka.storage.table.rocks_store import MISSES_BEFORE_INDEX
 
 SIZES = {"keys": 10_000_000, "watchers": 1000, "members": 7}
 ROUND_SECONDS = 1.0

@@ -36,8 +36,8 @@ from typing import Any
 from versus.usage import cpu_us, describe_machine, memory_kib
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import HOST, Cluster, Node
 from ostraka.client import AsyncClient, Client
+from ostraka.harness.cluster import HOST, Cluster, Node
 from ostraka.transport import wire
 from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f

@@ -22,7 +22,7 @@ from ostraka.model.requests import Batch, Entry, Kind, Request, pack
 from ostraka.node.group import KEYSPACE_CACHE_BYTES
 from ostraka.sharding.commands import Decide, Outcome, OwnedRange, TxnId, decode_reply, encode
 from ostraka.sharding.ledger import Ledger
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table.rocks_store import RocksStore
 
 GROUP = 3  # The only data group.
 

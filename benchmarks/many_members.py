@@ -36,8 +36,8 @@ from ostraka.sharding.ledger import Ledger
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.shard import Shard
 from ostraka.sharding.steps import Ask, Pause, Propose, Start, Work
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.rocks_store import RocksStore
 
 LEDGER = 2
 LEDGER_MEMBERS = 3

@@ -20,7 +20,7 @@ from hostile import leader
 from versus.usage import describe_machine, memory_kib
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, Node
 from ostraka.transport.http2.frames import PREFIX
 
 OUTSTANDING = (64, 256, 1024, 4096)

@@ -24,8 +24,8 @@ from versus.main import REPOSITORY, positive, positive_int, progress
 from versus.usage import describe_machine
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster
 from ostraka.client import Client
+from ostraka.harness.cluster import Cluster
 
 KEYS = [b"key/%04d" % number for number in range(1000)]
 VALUE = bytes(256)

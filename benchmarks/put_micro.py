@@ -20,9 +20,9 @@ from filling import VALUES, key
 from ostraka.database import mvcc
 from ostraka.database.commands import Put
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.state_location import Descriptor
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import TABLE_DIRECTORY, Table
+from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY, Table
 
 ROUNDS, PUTS, PUTS_PER_COMMIT = 9, 1000, 50
 

@@ -27,7 +27,7 @@ from versus.driver import KEYS, VALUE_BYTES
 from versus.main import REPOSITORY, positive_int
 from versus.usage import describe_machine
 
-from ostraka.cli.serve import configure
+from ostraka.cli.serve.command import configure
 from ostraka.database.commands import Put, encode
 from ostraka.errors import OstrakaError
 from ostraka.model.requests import Request

@@ -36,9 +36,9 @@ from versus.report import Row, Sample
 from versus.usage import describe_machine
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node, choose_addresses
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import Cluster, Node, choose_addresses
 
 ELECTION_TIMEOUT = 1.0  # Seconds: the default of `--election-timeout`.
 LEASE = ("--leader-lease", "1000")  # The maximal length.

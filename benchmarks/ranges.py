@@ -27,9 +27,9 @@ from versus.main import REPOSITORY, positive, positive_int, progress
 from versus.report import Row
 from versus.usage import cpu_us, describe_machine, memory_kib
 
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import AsyncClient, Put
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import Cluster, Node
 
 VALUE = 16 << 10
 PUTS_PER_TRANSACTION = 16

@@ -26,8 +26,8 @@ from pathlib import Path
 from filling import AT_ONCE, VALUES, fill, key
 from versus.usage import cpu_us, describe_machine, main_thread_cpu_us, memory_kib
 
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import AsyncClient, Client, Put
+from ostraka.harness.cluster import Cluster, Node
 
 CALLERS, PUTS = 64, 20_000
 PUTS_IN_TRANSACTIONS = 600_000  # RocksDB compacts after eight flushes: about every 400,000 puts.

@@ -23,10 +23,11 @@ import hypothesis
 import pytest
 
 import ostraka
-from ostraka.cli import cluster, request
-from ostraka.cli.cluster import Cluster
+from ostraka.cli import request
 from ostraka.client import AsyncClient, Client
 from ostraka.consensus.engines import ENGINES
+from ostraka.harness import cluster
+from ostraka.harness.cluster import Cluster
 from tests.preloaded import PreloadedProcess
 
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):  # A shell ignores them for what runs in the background,

@@ -23,7 +23,7 @@ import threading
 from importlib import import_module
 
 MODULES = (
-    "ostraka.cli.serve",
+    "ostraka.cli.serve.command",
     "ostraka.server.process.server",
     "ostraka.server.connections.http",
     "ostraka.dashboard.application",

@@ -16,7 +16,7 @@ MODULES: Final = {
     "ostraka.simulation.own": "ostraka.simulation.workloads.own_machine",
     "ostraka.simulation.small_world": "ostraka.simulation.tools.small_world",
     "ostraka.simulation.world": "ostraka.simulation.cluster.world",
-    "ostraka.testing.proxies": "ostraka.cli.proxies",
+    "ostraka.testing.proxies": "ostraka.harness.proxies",
 }
 """Former module: present module."""
 

@@ -13,7 +13,7 @@ from ostraka.backup.contents import open_backup, summary
 from ostraka.backup.directory import BackupDirectory
 from ostraka.cli.__main__ import main
 from ostraka.errors import StorageError
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.test_bbolt import written
 
 HOUR = timedelta(hours=1)

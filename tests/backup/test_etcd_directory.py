@@ -12,13 +12,13 @@ from ostraka.api import etcd
 from ostraka.backup import new_directory
 from ostraka.backup.export import read_state
 from ostraka.cli.__main__ import main
-from ostraka.cli.serve import configure
+from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.errors import WrongIdentity
 from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.bootstrap import must_join
 from ostraka.storage.identity import read_identity
-from ostraka.storage.log_directory import DirectoryFiles
+from ostraka.storage.log.log_directory import DirectoryFiles
 from tests.backup.test_migration import ETCD, cluster, restore_flags, restores, tool
 from tests.backup.test_restore import random_database, saved
 

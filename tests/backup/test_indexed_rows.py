@@ -12,10 +12,10 @@ from ostraka.cli.__main__ import main
 from ostraka.database.commands import Compact, DeleteRange, Put
 from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.state_location import Descriptor
-from ostraka.storage import rocks_store
+from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.indexed import INDEX_SETTINGS
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table import rocks_store
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.test_recover import NEWEST, values, write
 from tests.backup.test_restore import restored
 from tests.database.dict_table import DictTable

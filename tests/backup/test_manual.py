@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import Node, choose_addresses
 from ostraka.client import Client
+from ostraka.harness.cluster import Node, choose_addresses
 from tests.backup.test_migration import TOOLS
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until

@@ -21,10 +21,10 @@ import pytest
 from ostraka.api import etcd
 from ostraka.backup.contents import open_backup
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster, Node
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import Put
 from ostraka.errors import Compacted, EventsLost, PermissionDenied, Refused
+from ostraka.harness.cluster import SERVE, Cluster, Node
 from tests.backup.test_restore import restored, saved
 from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable

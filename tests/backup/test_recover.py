@@ -36,12 +36,12 @@ from ostraka.database.mvcc import COPIES, decode_pair, find_copy
 from ostraka.database.users import ReadAuth
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.node.state_location import Descriptor
+from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage import read_only
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.test_restore import EVERYTHING, answers, random_database, restored
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase

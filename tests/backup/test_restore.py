@@ -42,7 +42,7 @@ from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
-from ostraka.storage.log_directory import DirectoryFiles, choose_log_directory, log_directory
+from ostraka.storage.log.log_directory import DirectoryFiles, choose_log_directory, log_directory
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 

@@ -10,7 +10,7 @@ import pytest
 
 from ostraka.checkers.history import Event, HistoryError, Operation, Type, operations
 from ostraka.checkers.staleness import by_recorded_time, check_bounded
-from ostraka.cli.check import check as command
+from ostraka.cli.commands.tools.check import check as command
 
 
 def write(value, called, answered):

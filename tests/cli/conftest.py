@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.cli import request
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 
 FLAGS = ("--log-level", "warn", "--max-txn-ops", "5")
 Run = Callable[..., tuple[int, str]]

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import HOST, Cluster, free_ports
+from ostraka.harness.cluster import HOST, Cluster, free_ports
 from tests.certificates import Authority
 from tests.client.conftest import ETCD
 

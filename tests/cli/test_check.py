@@ -11,7 +11,7 @@ import pytest
 
 from ostraka.checkers.domain import CHECKS
 from ostraka.checkers.models import MODELS
-from ostraka.cli.check import HOLDS, UNKNOWN, VIOLATED, check
+from ostraka.cli.commands.tools.check import HOLDS, UNKNOWN, VIOLATED, check
 
 STALE = """\
 {"type": "invoke", "process": 0, "f": "write", "value": 1}
@@ -232,7 +232,9 @@ def test_a_violation_is_printed_before_other_levels_are_checked(
 ) -> None:
     outputs = []
 
-    monkeypatch.setattr("ostraka.cli.check._TimeLimit.violated", lambda _: outputs.append(capsys.readouterr().out))
+    monkeypatch.setattr(
+        "ostraka.cli.commands.tools.check._TimeLimit.violated", lambda _: outputs.append(capsys.readouterr().out)
+    )
     holds = check([write_file(tmp_path, "history", text), "--model", model, "--level", level])
     assert holds == (VIOLATED if verdict else HOLDS)
     assert len(outputs) == bool(verdict), "there is a second search only after a violation"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from ostraka.cli import cluster
+from ostraka.harness import cluster
 
 SEARCH_PROGRAM = "from ostraka.cli import cluster; print(*cluster._free_below(10_300, 50))"
 

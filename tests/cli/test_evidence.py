@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.cli.evidence import evidence
+from ostraka.cli.commands.admin.evidence import evidence
 from ostraka.consensus.pbft.certificates import Equivocation, Kind, prove, statement
 from ostraka.model.signing import domain
 from ostraka.storage.birth_record import Birth, write_birth

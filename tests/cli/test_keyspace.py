@@ -58,9 +58,9 @@ def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_lef
         yield etcd.KeyValue(key=b"b", value=bytes(1_400_000))
         yield etcd.KeyValue(key=b"c", value=bytes(1_600_000))
 
-    monkeypatch.setattr("ostraka.cli.keyspace.open_backup", lambda file: None)
-    monkeypatch.setattr("ostraka.cli.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
-    monkeypatch.setattr("ostraka.cli.keyspace.newest_pairs", pairs)
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.newest_pairs", pairs)
     assert run("keyspace", "create", "large", "--sharded")[0] == 0
     code, shown = run("keyspace", "restore", "large", "backup")
     assert "request is too large" in shown and "2 keys of the backup were written before" in shown
@@ -106,9 +106,9 @@ def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch
         assert run("put", "--keyspace", "twice", "other", "")[0] == 0
         yield etcd.KeyValue(key=b"a")
 
-    monkeypatch.setattr("ostraka.cli.keyspace.open_backup", lambda file: None)
-    monkeypatch.setattr("ostraka.cli.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
-    monkeypatch.setattr("ostraka.cli.keyspace.newest_pairs", pairs)
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.newest_pairs", pairs)
     assert run("keyspace", "create", "twice", "--sharded")[0] == 0
     code, shown = run("keyspace", "restore", "twice", "backup")
     assert code == 1 and "has keys already" in shown

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli import locked_command, watchdog
+from ostraka.cli.commands.data import locked_command, watchdog
 from ostraka.client import Client
 
 pytestmark = pytest.mark.process

@@ -15,7 +15,7 @@ import pytest
 from ostraka import errors
 from ostraka.cli import request
 from ostraka.cli.__main__ import INTERRUPTED, USAGE, main
-from ostraka.cli.commands import TOP_LEVEL, Group
+from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.client.operations import prefix_end
 from ostraka.transport.http2 import frames
 

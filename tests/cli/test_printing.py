@@ -12,10 +12,10 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.commands import TOP_LEVEL
-from ostraka.cli.kv import delete, get, put
+from ostraka.cli.command_table import TOP_LEVEL
+from ostraka.cli.commands.data.kv import delete, get, put
 from ostraka.cli.request import command_parser
-from ostraka.cli.serve import configure
+from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError
 
@@ -150,7 +150,9 @@ def test_arguments_with_a_leading_dash_need_two_dashes_before_them(
 
 def test_the_suggested_command_with_two_dashes_works(capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
     requests = []
-    monkeypatch.setattr("ostraka.cli.kv.send_request", lambda options, path, request, *_: requests.append(request) or 0)
+    monkeypatch.setattr(
+        "ostraka.cli.commands.data.kv.send_request", lambda options, path, request, *_: requests.append(request) or 0
+    )
     for command, words in ((put, ["k", "-Xmx2g"]), (put, ["-k", "-v w"]), (get, ["-k"]), (delete, ["k", "--end"])):
         with pytest.raises(SystemExit):
             command(words)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import HOST
-from ostraka.cli.proxies import Proxied
+from ostraka.harness.cluster import HOST
+from ostraka.harness.proxies import Proxied
 
 
 @pytest.mark.parametrize("turns", range(6))

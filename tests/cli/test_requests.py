@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli import ls
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
-from ostraka.cli.ls import group_by_path
-from ostraka.cli.txn import parse_txn
+from ostraka.cli.commands.data import ls
+from ostraka.cli.commands.data.ls import group_by_path
+from ostraka.cli.commands.data.txn import parse_txn
+from ostraka.harness.cluster import SERVE, Cluster
 
 from .conftest import FLAGS, Run
 

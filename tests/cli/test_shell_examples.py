@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
 
 ROOT = Path(__file__).parents[2]

@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
-from ostraka.cli.config_file import read_file
+from ostraka.cli.serve.config_file import read_file
 from ostraka.client import Client
+from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.server.auth import jwt_tokens
 from ostraka.server.process import logs
 from ostraka.transport import keys

@@ -12,9 +12,9 @@ from ostraka.database.commands import LeaseGrant, Put, Txn, encode
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack
 from ostraka.storage.birth_record import Birth, write_birth
 from ostraka.storage.disk import ThreadDisk
-from ostraka.storage.hard_state import HardStates, Kept
 from ostraka.storage.identity import Identity
-from ostraka.storage.wal import Wal, segment_name
+from ostraka.storage.log.hard_state import HardStates, Kept
+from ostraka.storage.log.wal import Wal, segment_name
 from ostraka.transport import wire
 
 ME = Identity(0xC1, 0xA1, 0xD1)
@@ -103,7 +103,7 @@ def test_other_directories_are_refused(tmp_path, capsys):
 
 
 def test_a_membership_entry_is_printed(capsys):
-    from ostraka.cli.wal import text_of_record
+    from ostraka.cli.commands.admin.wal import text_of_record
 
     shown = text_of_record(Logged(Entry(3, 1, 0, Kind.MEMBERS, (), Members((1, 2)))))
     assert shown == "Logged(entry=Entry(index=3, epoch=1, stamp=0, kind=MEMBERS, members=Members(voters=[1, 2])))"

@@ -12,10 +12,10 @@ import grpc
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import SERVE, Cluster
-from ostraka.cli.kv import get
+from ostraka.cli.commands.data.kv import get
 from ostraka.client import AsyncClient, Client, Get
 from ostraka.errors import NotExecuted, OutcomeUnknown, Outdated, Refused
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
 
 from .conftest import FAST

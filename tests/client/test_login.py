@@ -10,10 +10,10 @@ from collections.abc import Iterator
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster
 from ostraka.client import AsyncClient, Client
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, PermissionDenied, Unauthenticated
+from ostraka.harness.cluster import Cluster
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
 from tests.conftest import CONSENSUS

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import AsyncClient, Client, Get, Put, Value, Version
 from ostraka.client.session import REGISTER, REQUEST_WINDOW
 from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, SessionExpired
+from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
 

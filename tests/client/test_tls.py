@@ -11,12 +11,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import HOST, Cluster, free_ports
 from ostraka.client import AsyncClient, Client
 from ostraka.client.channel import Channel
 from ostraka.client.endpoints import Endpoint, parse_endpoint
 from ostraka.client.tls import Tls
 from ostraka.errors import ConfigurationError, NotExecuted, TlsError
+from ostraka.harness.cluster import HOST, Cluster, free_ports
 from tests.certificates import DAY, Authority
 from tests.conftest import CONSENSUS
 

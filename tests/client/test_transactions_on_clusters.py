@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node
-from ostraka.cli.proxies import Proxied
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import Unavailable
+from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.proxies import Proxied
 from tests.conftest import CONSENSUS
 
 from .conftest import FAST

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from ostraka.cli.check import HOLDS, VIOLATED, check
+from ostraka.cli.commands.tools.check import HOLDS, VIOLATED, check
 from tests.dashboard.browser import Browser
 
 HOSTILE = "</script><img src=x onerror=document.title='run'>"

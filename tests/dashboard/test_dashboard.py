@@ -16,10 +16,10 @@ from urllib.parse import quote
 
 import pytest
 
-from ostraka.cli.cluster import Cluster
 from ostraka.client import Client
 from ostraka.dashboard import application
 from ostraka.dashboard.files import make_page
+from ostraka.harness.cluster import Cluster
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
 from tests.process.conftest import COMMAND, FAST

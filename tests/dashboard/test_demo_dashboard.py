@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli import demo_dashboard
-from ostraka.cli.demo_dashboard import DemoDashboard, Fault, Faults
-from ostraka.cli.proxies import Proxied
+from ostraka.cli.demo import dashboard as demo_dashboard
+from ostraka.cli.demo.dashboard import DemoDashboard, Fault, Faults
+from ostraka.harness.proxies import Proxied
 from tests.dashboard.browser import Browser
 from tests.process.conftest import FAST
 from tests.process.recorder import until

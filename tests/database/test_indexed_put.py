@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages, lease, mvcc
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table.memory_store import MemoryStore
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 

@@ -18,9 +18,9 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import Cluster
-from ostraka.cli.serve import configure
+from ostraka.cli.serve.command import configure
 from ostraka.client import Client
+from ostraka.harness.cluster import Cluster
 from tests.certificates import Authority
 from tests.deploy.shipped import ROOT, documented_commands, image_command, image_instructions, image_variables
 from tests.process.conftest import FAST

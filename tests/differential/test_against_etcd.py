@@ -25,7 +25,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.transport.http2.client import Outcome
 
 from .streams import COMPACT, FUTURE_REVISIONS, Ask, Rev, Stream

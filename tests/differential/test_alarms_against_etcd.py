@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 

@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from ostraka.api.services import METHODS
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 
 from .test_against_etcd import ETCD, FLAGS
 

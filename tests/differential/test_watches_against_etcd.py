@@ -25,7 +25,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.checkers.watch import Event, Pair, Request, Response, Watch, check
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.transport.http2.client import Outcome
 
 from .streams import COMPACT, Ask, Rev, Stream

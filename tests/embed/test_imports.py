@@ -21,7 +21,7 @@ SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensu
         ("ostraka.server.process.server", ("starlette", "uvicorn", "prometheus_client", "http")),
         ("ostraka.server.process.server", ("argparse", "difflib", "google.protobuf.json_format")),
         ("ostraka.server.process.server", ("ostraka.buckets.replica", "ostraka.backup.export")),
-        ("ostraka.cli.serve", ("argparse", "difflib")),
+        ("ostraka.cli.serve.command", ("argparse", "difflib")),
     ],
 )
 def test_an_import_loads_only_what_it_needs(module, unwanted):

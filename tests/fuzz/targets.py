@@ -23,9 +23,9 @@ from ostraka.model.ids import SECOND
 from ostraka.model.pieces import Piece, digest_of_pieces
 from ostraka.model.requests import SnapshotMeta, unpack
 from ostraka.storage.birth_record import read_birth
-from ostraka.storage.hard_state import read_hard_states
 from ostraka.storage.identity import read_identity
-from ostraka.storage.segment import HEADER_SIZE, read_segment
+from ostraka.storage.log.hard_state import read_hard_states
+from ostraka.storage.log.segment import HEADER_SIZE, read_segment
 from ostraka.transport import wire
 from ostraka.transport.http2 import PREFACE, ClientConnection
 from ostraka.transport.http2.server import ServerConnection

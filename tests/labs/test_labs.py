@@ -10,7 +10,7 @@ import pytest
 
 import ostraka
 from ostraka import labs
-from ostraka.cli.lab import lab
+from ostraka.cli.commands.tools.lab import lab
 from ostraka.labs import cap
 from ostraka.labs.lesson import Step
 from ostraka.simulation.tools.trace import Event, Explained, Run, Violated
@@ -96,7 +96,7 @@ def test_on_a_terminal_the_learner_guesses_first_and_then_sees_one_step_at_a_tim
 
 
 def test_an_exercise_runs_from_the_source_if_the_build_is_compiled(monkeypatch, capfd):
-    monkeypatch.setattr("ostraka.cli.lab.is_compiled", lambda: True)
+    monkeypatch.setattr("ostraka.cli.commands.tools.lab.is_compiled", lambda: True)
     assert lab(["election", "--break", "two-votes"]) == 0
     assert "VIOLATED" in capfd.readouterr().out
 

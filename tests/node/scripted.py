@@ -15,7 +15,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.storage.disk import Loaded
 from ostraka.storage.identity import Identity
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from ostraka.transport.network import Channel, Receiver
 

@@ -12,12 +12,12 @@ from ostraka.database.machine import Database
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.model.requests import Members, Request
-from ostraka.node.buckets import Buckets
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
-from ostraka.node.keyspaces import Keyspaces
+from ostraka.node.keyspaces.buckets import Buckets
+from ostraka.node.keyspaces.sharded import Keyspaces
 from ostraka.storage.identity import Identity
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport.network import Channel
 from tests.node.scripted import ManualDisk, ManualFile
 

@@ -12,8 +12,8 @@ from ostraka.database.watch import EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watch_index import interval_of
 from ostraka.errors import Refused
 from ostraka.model.ids import SECOND
-from ostraka.node import change_feed
-from ostraka.node.change_feed import ChangeFeed
+from ostraka.node.keyspaces import change_feed
+from ostraka.node.keyspaces.change_feed import ChangeFeed
 from ostraka.sharding import shard
 from ostraka.sharding.commands import BeginMove, Drop, Prepare, Split, TxnId, Write
 from ostraka.sharding.steps import Propose

@@ -8,7 +8,7 @@ from ostraka.database import commands as c
 from ostraka.database.mvcc import decode_pair
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.state_location import DESCRIPTORS, stored_descriptor
+from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
 from ostraka.storage import deferred
 from ostraka.storage.deferred import FIRST_ORIGINAL
 

@@ -8,7 +8,7 @@ import pytest
 from ostraka.errors import OstrakaError
 from ostraka.model import effects, events
 from ostraka.model.engine import Consensus, Settings
-from ostraka.node.state_location import group_prefix
+from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.transport import wire
 from tests.node.scripted import MEMBERS, Echo, Note, Scene, ScriptedEngine, Word
 from tests.node.test_snapshots import META, asked, holding, question

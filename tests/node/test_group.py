@@ -19,11 +19,11 @@ from ostraka.model import effects, events
 from ostraka.model.effects import Named, Why
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request, SnapshotMeta
-from ostraka.node.snapshot_transfer import HeldSnapshot
-from ostraka.node.state_location import APPLIED, Descriptor
+from ostraka.node.snapshots.state_location import APPLIED, Descriptor
+from ostraka.node.snapshots.transfer import HeldSnapshot
 from ostraka.server.process.config import MAX_REQUEST_BYTES
-from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
+from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from ostraka.transport.network import Channel
 from tests.node.scripted import MEMBERS, Note, Scene, Word, entry
@@ -484,7 +484,7 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
 
 def test_the_log_after_a_snapshot_is_kept_while_a_follower_pulls_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """If the log were compacted, a pull that takes longer than the log's tail lasts would start again and again."""
-    monkeypatch.setattr("ostraka.node.snapshots.MAX_LOG_FOR_PULL_BYTES", 200)
+    monkeypatch.setattr("ostraka.node.snapshots.group_snapshots.MAX_LOG_FOR_PULL_BYTES", 200)
     scene = Scene(flush_interval=SECOND, check_interval=SECOND)
 
     def forgettable() -> int:

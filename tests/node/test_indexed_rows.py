@@ -12,8 +12,8 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node import group
 from ostraka.storage import indexed
 from ostraka.storage.indexed import INDEX_SETTINGS
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.table import UNLIMITED
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.table import UNLIMITED
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 

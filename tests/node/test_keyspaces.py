@@ -11,7 +11,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
-from ostraka.server.process.member_lifecycle import was_removed
+from ostraka.server.tasks.member_lifecycle import was_removed
 
 from .small_cluster import Cluster
 

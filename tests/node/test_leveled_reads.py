@@ -18,7 +18,7 @@ from ostraka.database import commands as c
 from ostraka.errors import FutureRevision, Outdated, StorageError
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.leveled_reads import DEFAULT_MAX_WAIT, REVISION_TIMEOUT, LeveledReads
+from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, REVISION_TIMEOUT, LeveledReads
 
 from .small_cluster import Cluster
 

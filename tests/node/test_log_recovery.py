@@ -9,8 +9,8 @@ from ostraka.model import effects, events
 from ostraka.model.engine import Settings
 from ostraka.model.ids import BUCKETS
 from ostraka.model.requests import Entry, Kind, Members, Request
-from ostraka.storage.hard_state import FILE, HardStates, Kept
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.log.hard_state import FILE, HardStates, Kept
+from ostraka.storage.table.memory_store import MemoryStore
 from tests.node.scripted import MEMBERS, ManualDisk, Note, Scene, Word
 from tests.node.small_cluster import Cluster
 

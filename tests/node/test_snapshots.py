@@ -14,9 +14,9 @@ from ostraka.model import effects, events
 from ostraka.model.ids import SECOND
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import SnapshotMeta
-from ostraka.node.snapshot_transfer import MAX_CHUNK_ROWS, HeldSnapshot, HeldSnapshots
-from ostraka.node.state_location import APPLIED
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.node.snapshots.state_location import APPLIED
+from ostraka.node.snapshots.transfer import MAX_CHUNK_ROWS, HeldSnapshot, HeldSnapshots
+from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from tests.database.local_database import LocalDatabase
 from tests.node.scripted import MEMBERS, Scene, entry

@@ -11,7 +11,7 @@ from typing import Protocol
 
 import pytest
 
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS, size
 
 FAST = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")

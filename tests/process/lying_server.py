@@ -14,9 +14,10 @@ from ostraka.model.ids import MILLISECOND
 from ostraka.node import host
 from ostraka.server.process import server
 from ostraka.server.process.config import ServerConfig
-from ostraka.storage import deferred, rocks_store
+from ostraka.storage import deferred
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table import rocks_store
+from ostraka.storage.table.rocks_store import RocksStore
 
 LEFT_OUT = "OSTRAKA_TEST_LEFT_OUT"
 COMPACTS = "OSTRAKA_TEST_COMPACTS"

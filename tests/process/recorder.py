@@ -12,9 +12,9 @@ from enum import Enum
 from typing import Any
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import Client, Status
 from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.harness.cluster import Cluster, Node
 
 REQUEST_TIMEOUT = 1.0  # Seconds for a request of a `Recorder`, which may fail.
 CALL_TIMEOUT = 30.0  # Seconds for other calls, which should succeed.

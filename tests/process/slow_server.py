@@ -13,7 +13,7 @@ from ostraka.cli.__main__ import main
 from ostraka.model.ids import SECOND
 from ostraka.node import host
 from ostraka.storage import disk
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.transport import tcp
 
 SLOW_FILE: Final = "OSTRAKA_TEST_SLOW"

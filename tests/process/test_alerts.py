@@ -26,9 +26,9 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import Cluster, Node
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, until

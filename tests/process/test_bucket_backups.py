@@ -11,12 +11,12 @@ import pytest
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import Node
-from ostraka.cli.proxies import Proxied
 from ostraka.client import Client
 from ostraka.client.buckets import plain
+from ostraka.harness.cluster import Node
+from ostraka.harness.proxies import Proxied
 from ostraka.storage.identity import read_identity
-from ostraka.storage.log_directory import DirectoryFiles
+from ostraka.storage.log.log_directory import DirectoryFiles
 from tests.conftest import CONSENSUS
 
 from .conftest import FAST

@@ -16,11 +16,11 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
-from ostraka.cli.proxies import Proxied
 from ostraka.client import AsyncClient, BucketSession, Client
 from ostraka.client.diagnosis import bucket_findings
 from ostraka.errors import NoSpace, Refused
+from ostraka.harness.cluster import SERVE, Cluster
+from ostraka.harness.proxies import Proxied
 from ostraka.model.buckets import ValueType
 from tests.conftest import CONSENSUS
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import Cluster, Node
 from ostraka.server.process.server import TABLE_DIRECTORY
-from ostraka.storage.damage import ASIDE
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table.damage import ASIDE
+from ostraka.storage.table.rocks_store import RocksStore
 from tests.conftest import CONSENSUS
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import status, until

@@ -16,14 +16,14 @@ import msgspec
 import pytest
 
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import Cluster, Node, free_ports
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.harness.cluster import Cluster, Node, free_ports
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
-from ostraka.storage.rocks_store import _FORMAT_KEY, RocksStore
-from ostraka.storage.wal import Wal
+from ostraka.storage.log.wal import Wal
+from ostraka.storage.table.rocks_store import _FORMAT_KEY, RocksStore
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
 from tests.process.recorder import fetch, leader_of, put, until

@@ -20,7 +20,7 @@ import msgspec
 import psutil
 import pytest
 
-from ostraka.cli.cluster import ADDRESSES, SERVE, Address, choose_addresses
+from ostraka.harness.cluster import ADDRESSES, SERVE, Address, choose_addresses
 
 DEMO = (*SERVE[:-1], "demo")
 WITHIN = 40.0  # Seconds. The limit for the tour on an idle machine.

@@ -11,8 +11,8 @@ import pytest
 from ostraka import __version__
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import HOST, SERVE, Cluster, free_ports
 from ostraka.client import diagnosis
+from ostraka.harness.cluster import HOST, SERVE, Cluster, free_ports
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import until
 

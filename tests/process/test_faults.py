@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ostraka.cli.cluster import Cluster
+from ostraka.harness.cluster import Cluster
 from tests.process.conftest import Start
 from tests.process.recorder import CALL_TIMEOUT, Recorder, leader, leader_of, status, until, verify
 

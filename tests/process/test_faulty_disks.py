@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted
+from ostraka.harness.cluster import Cluster, Node
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import FAST, Start
 from tests.process.lying_server import COMPACTS

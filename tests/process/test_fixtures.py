@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from ostraka.cli.recording import Recording
 from ostraka.errors import OstrakaError, OutcomeUnknown
+from ostraka.harness.recording import Recording
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools import trace
 from ostraka.testing.cluster import ClusterUnderTest

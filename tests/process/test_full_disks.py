@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import Client
 from ostraka.consensus.quorum import faulty
 from ostraka.errors import Compacted, NoSpace, OstrakaError, OutcomeUnknown, Overloaded
-from ostraka.server.process.disk_space import (
+from ostraka.harness.cluster import Cluster, Node
+from ostraka.server.tasks.disk_space import (
     FULL_SCALE_BYTES,
     MIN_FREE_BYTES,
     RECOVERED_FREE_BYTES,

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import Address, Cluster, Node, free_ports
 from ostraka.client import Client
+from ostraka.harness.cluster import Address, Cluster, Node, free_ports
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND

@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from ostraka.cli.cluster import HOST, Cluster
+from ostraka.harness.cluster import HOST, Cluster
 
 AT_ONCE = struct.pack("ii", 1, 0)  # SO_LINGER: `close` resets the connection.
 TIMES = 300

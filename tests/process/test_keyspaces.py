@@ -17,8 +17,8 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster, environment, free_ports
 from ostraka.client import Client, Transaction
+from ostraka.harness.cluster import SERVE, Cluster, environment, free_ports
 from tests.conftest import CONSENSUS
 
 from .conftest import FAST

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import Client
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, leader_of, until
 

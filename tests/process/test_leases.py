@@ -11,7 +11,7 @@ import grpc
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.cli.cluster import Cluster
+from ostraka.harness.cluster import Cluster
 from tests.process.conftest import Start
 from tests.process.recorder import leader, until
 

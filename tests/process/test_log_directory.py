@@ -5,9 +5,9 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import Client
-from ostraka.storage.log_directory import choose_log_directory
+from ostraka.harness.cluster import Cluster, Node
+from ostraka.storage.log.log_directory import choose_log_directory
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import Cluster
+from ostraka.harness.cluster import Cluster
 from ostraka.transport.http2.frames import PREFIX
 
 pytestmark = pytest.mark.skipif(

@@ -5,9 +5,9 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from ostraka.cli.cluster import Cluster
 from ostraka.client import Client
-from ostraka.server.process.disk_space import RESERVE_BYTES, RESERVE_FILE
+from ostraka.harness.cluster import Cluster
+from ostraka.server.tasks.disk_space import RESERVE_BYTES, RESERVE_FILE
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.recorder import until

@@ -21,9 +21,9 @@ import grpc
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import HOST, Cluster, Node, free_ports
 from ostraka.client import Client
 from ostraka.errors import NotSupported
+from ostraka.harness.cluster import HOST, Cluster, Node, free_ports
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.certificates import Authority
 from tests.preloaded import run

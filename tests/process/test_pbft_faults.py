@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ostraka.cli.cluster import Cluster, Node
-from ostraka.cli.proxies import Proxied
+from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.proxies import Proxied
 from tests.process.conftest import FAST
 from tests.process.recorder import Fate, Recorder, leader, leader_of, until, verify
 from tests.process.test_faults import cut_the_power, kill_the_leader, stop_the_leader_for_a_while

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from ostraka.cli.cluster import Cluster, Node, choose_addresses
-from ostraka.server.services.member_changes import ASK_ANOTHER_MEMBER, NO_KEY, TOO_FEW_VOTERS
+from ostraka.harness.cluster import Cluster, Node, choose_addresses
+from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, NO_KEY, TOO_FEW_VOTERS
 from ostraka.transport.keys import add_key
 from tests.preloaded import run
 from tests.process.conftest import Start

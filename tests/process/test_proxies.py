@@ -15,7 +15,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.cli.cluster import HOST, Cluster, free_ports
+from ostraka.harness.cluster import HOST, Cluster, free_ports
 
 NGINX = """
 daemon off;

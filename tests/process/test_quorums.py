@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import SERVE, Cluster, Node
 from ostraka.client import Client
+from ostraka.harness.cluster import SERVE, Cluster, Node
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader_of, until
 

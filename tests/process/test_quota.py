@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import NoSpace
+from ostraka.harness.cluster import SERVE, Cluster
 
 pytestmark = pytest.mark.process
 MAINTENANCE = "/etcdserverpb.Maintenance/"

@@ -14,14 +14,14 @@ import pytest
 from ostraka.api import etcd
 from ostraka.backup.contents import newest_pairs, open_backup
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import Cluster, Node, choose_addresses
 from ostraka.client import Client
 from ostraka.errors import EventsLost, NotExecuted, OstrakaError, OutcomeUnknown
+from ostraka.harness.cluster import Cluster, Node, choose_addresses
 from ostraka.storage.identity import read_identity
-from ostraka.storage.log_directory import DirectoryFiles
+from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks_store import NEWEST_FORMAT
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table.rocks_store import NEWEST_FORMAT
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
 from tests.process.recorder import State, contents, fetch, put, settled, until

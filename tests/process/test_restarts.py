@@ -11,9 +11,9 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Node, choose_addresses
 from ostraka.client import Client
-from ostraka.node.rollback import OLDER_COPY
+from ostraka.harness.cluster import SERVE, Node, choose_addresses
+from ostraka.node.recovery.rollback import OLDER_COPY
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import HOST, SERVE, Cluster, Node
 from ostraka.client import Client
+from ostraka.harness.cluster import HOST, SERVE, Cluster, Node
 from tests.conftest import size
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import put, until

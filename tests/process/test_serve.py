@@ -12,7 +12,7 @@ import pytest
 
 from ostraka import is_compiled
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.conftest import Start
 from tests.process.recorder import until
 

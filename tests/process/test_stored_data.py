@@ -13,17 +13,17 @@ import pytest
 
 import ostraka
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import Cluster
 from ostraka.client import Client
 from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
+from ostraka.harness.cluster import Cluster
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.state_location import Descriptor
-from ostraka.storage.backing import successor
+from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.deferred import FIRST_ORIGINAL
 from ostraka.storage.indexed import INDEX_LOG, INDEX_SETTINGS
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks_store import FORMAT, NEWEST_FORMAT, RocksStore
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table.backing import successor
+from ostraka.storage.table.rocks_store import FORMAT, NEWEST_FORMAT, RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 from tests.process.stored.make import ask

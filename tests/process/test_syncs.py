@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 import ostraka
-from ostraka.cli.cluster import Cluster, ClusterFailed, Node
 from ostraka.client import Client
 from ostraka.consensus.engines import ENGINES
+from ostraka.harness.cluster import Cluster, ClusterFailed, Node
 from tests.conftest import CONSENSUS
 from tests.process.conftest import FAST
 from tests.process.lying_server import COMPACTS, LEFT_OUT

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.cluster import Cluster
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
-from ostraka.server.process.disk_space import free_bytes
+from ostraka.harness.cluster import Cluster
+from ostraka.server.tasks.disk_space import free_bytes
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until

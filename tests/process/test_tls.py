@@ -18,9 +18,9 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Address, Cluster, Node, environment, free_ports
 from ostraka.client import Client
 from ostraka.client.diagnosis import fetch
+from ostraka.harness.cluster import SERVE, Address, Cluster, Node, environment, free_ports
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST

@@ -14,7 +14,7 @@ import grpc
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.checkers.watch import Event, Pair, Request, Response, Watch, check
-from ostraka.cli.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, Node
 from tests.process.conftest import Start
 from tests.process.recorder import Fate, Recorder, put, settled, until, verify
 from tests.process.test_faults import cut_the_power, kill_a_follower, kill_the_leader

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import sys
 
-from ostraka.server.process.disk_space import DiskSpaceMonitor
-from ostraka.storage import live_data, rocks_store
+from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.storage.table import live_data, rocks_store
 
 make_options = rocks_store.tuned
 

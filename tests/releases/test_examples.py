@@ -13,8 +13,8 @@ import textwrap
 import pytest
 
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import Client
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.test_guide import PAGES
 from tests.releases import BLOCK, RELEASES, ROOT, check_out, git, read
 

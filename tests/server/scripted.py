@@ -16,15 +16,15 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, SnapshotMeta, genesis, pack
 from ostraka.node.group import OperationDone
 from ostraka.node.metrics import NodeMetrics
-from ostraka.node.reads import ReadWaiters
+from ostraka.node.reads.waiting import ReadWaiters
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
-from ostraka.server.services.watch import Watch
+from ostraka.server.services.watch.service import Watch
 from ostraka.sharding.read_memory import ReadMemory
-from ostraka.storage.backing import Pinned
 from ostraka.storage.identity import Identity
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table.backing import Pinned
+from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.client import Outcome as Ending
 from ostraka.transport.http2.server import Router, ServerConnection

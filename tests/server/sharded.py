@@ -8,7 +8,7 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, CreateKeyspace, InitialMembers, Keyspace, encode
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces import Keyspaces, OpenKeyspace
+from ostraka.node.keyspaces.sharded import Keyspaces, OpenKeyspace
 from ostraka.transport.http2.client import Outcome as Ending
 from tests.sharding.local_keyspace import KEYSPACE as ORDERS_KEYSPACE
 from tests.sharding.local_keyspace import LocalKeyspace
@@ -19,7 +19,7 @@ ORDERS = {KEYSPACE: "orders"}
 
 
 class OpenKeyspaces(dict):  # type: ignore[type-arg]
-    """`node.keyspaces.Keyspaces` for keyspaces that the test has opened."""
+    """`node.keyspaces.sharded.Keyspaces` for keyspaces that the test has opened."""
 
     end_old_permissions, _end_old_permissions = Keyspaces.end_old_permissions, Keyspaces._end_old_permissions
 

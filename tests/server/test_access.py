@@ -22,9 +22,9 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.auth.guard import NEEDS, Need
 from ostraka.server.auth.jwt_tokens import JwtTokens
-from ostraka.server.process.auto_compaction import AutoCompaction
 from ostraka.server.process.config import JwtSettings, Retention
-from ostraka.server.process.lease_expiry import LeaseExpiry
+from ostraka.server.tasks.auto_compaction import AutoCompaction
+from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World

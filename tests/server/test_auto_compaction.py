@@ -8,9 +8,9 @@ from ostraka.database import commands as c
 from ostraka.errors import OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces import OpenKeyspace
-from ostraka.server.process.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
+from ostraka.node.keyspaces.sharded import OpenKeyspace
 from ostraka.server.process.config import Retention
+from ostraka.server.tasks.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
 
 from .scripted import World
 from .sharded import ShardedWorld

@@ -9,8 +9,8 @@ from random import Random
 import msgspec
 import pytest
 
-from ostraka.cli.cluster import free_ports
 from ostraka.errors import ConfigurationError, Corruption, NewerFormat, Removed, Unavailable, WrongIdentity
+from ostraka.harness.cluster import free_ports
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.signing import domain
 from ostraka.server.process import bootstrap

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from starlette.responses import PlainTextResponse
 
-from ostraka.cli.serve import configure
+from ostraka.cli.serve.command import configure
 from ostraka.server.connections.browsers import BrowserRules
 
 from .test_listener import Port, a_port, in_loop

@@ -9,7 +9,7 @@ from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.model.consistency import CONSISTENCY
 from ostraka.model.ids import SECOND
-from ostraka.server.services.catching_up import LOCAL_READS
+from ostraka.server.rpc.catching_up import LOCAL_READS
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
 from tests.node.small_cluster import Cluster
 

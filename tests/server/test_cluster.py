@@ -21,10 +21,10 @@ from ostraka.errors import (
 )
 from ostraka.model.engine import Settings
 from ostraka.model.requests import Members, Request
-from ostraka.server.process import member_lifecycle
-from ostraka.server.process.member_lifecycle import MemberLifecycle, was_removed
-from ostraka.server.services.maintenance import NO_CHOICE
-from ostraka.server.services.member_changes import ASK_ANOTHER_MEMBER, KEY_TAKEN, NO_KEY, TOO_FEW_VOTERS
+from ostraka.server.services.cluster.maintenance import NO_CHOICE
+from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, KEY_TAKEN, NO_KEY, TOO_FEW_VOTERS
+from ostraka.server.tasks import member_lifecycle
+from ostraka.server.tasks.member_lifecycle import MemberLifecycle, was_removed
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.http2.errors import Status
 

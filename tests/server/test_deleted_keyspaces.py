@@ -12,7 +12,7 @@ from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.database import commands as c
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
 from ostraka.sharding.permissions import close
 from ostraka.sharding.steps import Pause

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from ostraka.cli.cluster import free_ports
+from ostraka.harness.cluster import free_ports
 from ostraka.server.process import bootstrap
 from ostraka.server.process.discovery import discover
 from ostraka.server.process.server import hello_of

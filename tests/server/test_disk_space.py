@@ -13,8 +13,8 @@ from ostraka.database.commands import Put, encode
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.process import disk_space
-from ostraka.server.process.disk_space import MIN_FREE_BYTES, RECOVERED_FREE_BYTES, RESERVE_BYTES, DiskSpaceMonitor
+from ostraka.server.tasks import disk_space
+from ostraka.server.tasks.disk_space import MIN_FREE_BYTES, RECOVERED_FREE_BYTES, RESERVE_BYTES, DiskSpaceMonitor
 
 from .scripted import ME, World
 

@@ -10,10 +10,10 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.model.requests import Request
-from ostraka.server.services import ranges
-from ostraka.server.services.member import Member
+from ostraka.server.kv import ranges
+from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
-from ostraka.server.services.watch import PATH as WATCH
+from ostraka.server.services.watch.service import PATH as WATCH
 from ostraka.storage import indexed
 from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.server import ServerConnection

@@ -10,12 +10,12 @@ import pytest
 import ostraka
 from ostraka.api import etcd, json_mapping
 from ostraka.api.services import METHODS
-from ostraka.cli.cluster import free_ports
 from ostraka.database.watch import Watchers
 from ostraka.errors import StorageError
-from ostraka.server.services import watch
-from ostraka.server.services.internal_errors import InternalErrors
-from ostraka.server.services.queue_index import QueueOrder
+from ostraka.harness.cluster import free_ports
+from ostraka.server.rpc.internal_errors import InternalErrors
+from ostraka.server.services.locks.queue_index import QueueOrder
+from ostraka.server.services.watch import service as watch
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Route
 

@@ -10,8 +10,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from ostraka.cli.auth_token import read_auth_token
-from ostraka.cli.settings import Setting
+from ostraka.cli.serve.auth_token import read_auth_token
+from ostraka.cli.serve.settings import Setting
 from ostraka.database.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND

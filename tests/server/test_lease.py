@@ -10,8 +10,9 @@ from ostraka.api import etcd
 from ostraka.database import commands as c
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.server.services import lease, lease_renewals
-from ostraka.server.services.lease_renewals import RETRY_INTERVAL
+from ostraka.server.services.leases import renewals as lease_renewals
+from ostraka.server.services.leases import service as lease
+from ostraka.server.services.leases.renewals import RETRY_INTERVAL
 from ostraka.transport.http2.errors import Status
 
 from .scripted import LEADER_TIMEOUT, REQUEST_TIMEOUT, World

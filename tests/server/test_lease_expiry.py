@@ -8,8 +8,8 @@ from ostraka.database import commands as c
 from ostraka.errors import Corruption, OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.process import lease_expiry
-from ostraka.server.process.lease_expiry import PAUSE_BETWEEN_ENTRIES, LeaseExpiry
+from ostraka.server.tasks import lease_expiry
+from ostraka.server.tasks.lease_expiry import PAUSE_BETWEEN_ENTRIES, LeaseExpiry
 
 from .scripted import World
 

@@ -10,7 +10,7 @@ from ostraka.api import etcd
 from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, encode
 from ostraka.errors import Corruption, Overloaded, StorageError
 from ostraka.model.requests import Request
-from ostraka.server.services import hashing
+from ostraka.server.services.cluster import hashing
 from ostraka.transport.http2.errors import Status
 
 from .scripted import REQUEST_TIMEOUT, World

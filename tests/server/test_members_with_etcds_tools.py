@@ -14,7 +14,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import Cluster, Node, choose_addresses
+from ostraka.harness.cluster import Cluster, Node, choose_addresses
 
 from .test_with_etcds_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 

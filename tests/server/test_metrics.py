@@ -83,7 +83,7 @@ def test_each_kind_of_range_is_measured_once():
 
 
 def test_keys_are_counted_while_they_change(monkeypatch):
-    monkeypatch.setattr("ostraka.server.process.key_count.KEYS_PER_STEP", 1)
+    monkeypatch.setattr("ostraka.server.tasks.key_count.KEYS_PER_STEP", 1)
     world, dice = World(), random.Random(2)
     keys = {b"%d" % number for number in range(0, 100, 2)}
     for key in sorted(keys):

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
-from ostraka.server.services.transactions import _fields
+from ostraka.server.kv.transactions import _fields
 from ostraka.translation.operations import put_of, txn_of
 from ostraka.translation.parsing import parse_commit, parse_put, parse_run_request, parse_txn
 

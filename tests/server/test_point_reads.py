@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from ostraka.api import etcd
 from ostraka.database.commands import ReadCurrent
 from ostraka.errors import NotLeader
-from ostraka.server.services import point_reads
-from ostraka.server.services.kv import KV
-from ostraka.server.services.point_reads import point_read_key
+from ostraka.server.kv import point_reads
+from ostraka.server.kv.point_reads import point_read_key
+from ostraka.server.kv.service import KV
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World

@@ -14,11 +14,11 @@ from ostraka.api import etcd
 from ostraka.database.commands import Compact, DeleteRange, Put, ReadStatus, Txn, encode
 from ostraka.database.machine import Database
 from ostraka.model.requests import Request
-from ostraka.server.services import range_counts, ranges
-from ostraka.server.services.range_counts import MAX_KEYS_READ
-from ostraka.storage.backing import Pinned
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.table import Table
+from ostraka.server.kv import range_counts, ranges
+from ostraka.server.kv.range_counts import MAX_KEYS_READ
+from ostraka.storage.table.backing import Pinned
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.table import Table
 
 from .scripted import World
 

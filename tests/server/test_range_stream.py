@@ -11,10 +11,10 @@ import pytest
 from ostraka.api import etcd
 from ostraka.database.commands import DeleteRange, Put, encode
 from ostraka.model.requests import Request
+from ostraka.server.kv import ranges
+from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, MAX_PINNED_READS, ROWS_PER_TURN
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
-from ostraka.server.services import ranges
-from ostraka.server.services.ranges import CLIENT_BYTES_PER_TURN, MAX_PINNED_READS, ROWS_PER_TURN
 from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerConnection

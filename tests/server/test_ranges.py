@@ -10,8 +10,8 @@ from ostraka.api import etcd
 from ostraka.database.commands import DeleteRange, Put, encode
 from ostraka.errors import StorageError
 from ostraka.model.requests import Request
-from ostraka.server.services import ranges
-from ostraka.server.services.ranges import CALL_COST, MAX_PINNED_READS, NANOSECONDS_PER_ROW, ROWS_PER_TURN
+from ostraka.server.kv import ranges
+from ostraka.server.kv.ranges import CALL_COST, MAX_PINNED_READS, NANOSECONDS_PER_ROW, ROWS_PER_TURN
 from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
 

@@ -10,8 +10,8 @@ import pytest
 
 from ostraka.backup.directory import BackupReport
 from ostraka.model.ids import SECOND
-from ostraka.server.process import regular_backups
-from ostraka.server.process.regular_backups import RegularBackups
+from ostraka.server.tasks import regular_backups
+from ostraka.server.tasks.regular_backups import RegularBackups
 
 
 @pytest.fixture

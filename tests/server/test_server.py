@@ -17,10 +17,10 @@ import msgspec
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.cluster import free_ports
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import ListMembers, MemberInfo, Publish, encode
 from ostraka.errors import ConfigurationError, StorageError, WrongIdentity
+from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.server.process import server as server_module
 from ostraka.server.process.bootstrap import JoinInfo

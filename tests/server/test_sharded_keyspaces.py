@@ -13,7 +13,7 @@ from ostraka.database.commands import ForUser, InKeyspace, Put, RoleRevokePermis
 from ostraka.errors import NotLeader, OutcomeUnknown, TimedOut
 from ostraka.model.requests import Members, Request
 from ostraka.server.connections import large_requests
-from ostraka.server.services.keyspace_calls import MAX_OPENING_CHECKS, OPENING_CHECK_INTERVAL, port_router
+from ostraka.server.rpc.keyspace_calls import MAX_OPENING_CHECKS, OPENING_CHECK_INTERVAL, port_router
 from ostraka.sharding import read_memory, shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.transport.http2.errors import Status

@@ -10,8 +10,8 @@ from ostraka.api import etcd
 from ostraka.database.commands import Put
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
-from ostraka.server.services import sharded_point_reads
-from ostraka.server.services.sharded_point_reads import parse_point_read
+from ostraka.server.kv import sharded_point_reads
+from ostraka.server.kv.sharded_point_reads import parse_point_read
 from ostraka.sharding.commands import ReadClock
 from tests.sharding.local_keyspace import LEDGER, RIGHT
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from ostraka.api import etcd
 from ostraka.backup import bbolt
-from ostraka.server.services import snapshot
+from ostraka.server.services.cluster import snapshot
 from ostraka.transport.http2.errors import Status
 
 from .scripted import Listening, World

@@ -281,7 +281,7 @@ def test_a_transaction_with_very_many_operations_is_refused_early(nested, monkey
     """An empty operation has only two bytes, but checking all would block the loop longer than an election timeout."""
     ask = etcd.TxnRequest(success=[etcd.RequestOp()] * 20_001, compare=[etcd.Compare()] * 20_000)
     ask = etcd.TxnRequest(failure=[get(b"k"), etcd.RequestOp(request_txn=ask)]) if nested else ask
-    monkeypatch.setattr("ostraka.server.services.kv.txn_of", lambda ask: pytest.fail("looked at"))
+    monkeypatch.setattr("ostraka.server.kv.service.txn_of", lambda ask: pytest.fail("looked at"))
     outcomes = World().call(TXN, ask)
     assert (outcomes[0].status, outcomes[0].message) == (
         Status.INVALID_ARGUMENT,

@@ -15,7 +15,7 @@ from ostraka.model.requests import Members, Request
 from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
-from ostraka.server.services.watch import MIN_PROGRESS_INTERVAL, PATH, TOO_MANY_WATCHES, WATCH_OVERHEAD_BYTES
+from ostraka.server.services.watch.service import MIN_PROGRESS_INTERVAL, PATH, TOO_MANY_WATCHES, WATCH_OVERHEAD_BYTES
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
@@ -165,7 +165,7 @@ def test_an_invalid_watch_is_created_and_canceled(world):
 
 
 def test_the_memory_of_watches_is_limited(world, monkeypatch):
-    monkeypatch.setattr("ostraka.server.services.watch.MAX_WATCH_BYTES", 2 * WATCH_OVERHEAD_BYTES + 2)
+    monkeypatch.setattr("ostraka.server.services.watch.service.MAX_WATCH_BYTES", 2 * WATCH_OVERHEAD_BYTES + 2)
     first, second = Stream(world), Stream(world)
     first.create(b"a")
     second.create(b"b")

@@ -23,9 +23,9 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.cli.__main__ import main
-from ostraka.cli.cluster import free_ports
 from ostraka.client import Client
 from ostraka.errors import NotExecuted
+from ostraka.harness.cluster import free_ports
 from ostraka.server.process.identity import cluster_id, member_id
 from ostraka.server.process.version import SERVER_VERSION
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys

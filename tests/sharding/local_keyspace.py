@@ -11,12 +11,12 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
-from ostraka.node.keyspaces import machines
-from ostraka.node.step_runner import StepRunner
+from ostraka.node.keyspaces.sharded import machines
+from ostraka.node.keyspaces.step_runner import StepRunner
 from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
 from ostraka.sharding.coordinator import Gateway
 from ostraka.storage.identity import Identity
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table.memory_store import MemoryStore
 from tests.node.scripted import ManualClock, ManualDisk, ManualNetwork
 
 LEDGER = LEFT = 2

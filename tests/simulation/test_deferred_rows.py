@@ -7,8 +7,8 @@ import pytest
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes
 from ostraka.storage import deferred
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.table import Table
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.table import Table
 
 
 def test_members_find_their_deferred_rows_after_crashes(monkeypatch: pytest.MonkeyPatch) -> None:

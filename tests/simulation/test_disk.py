@@ -11,7 +11,7 @@ from ostraka.errors import Corruption, StorageError
 from ostraka.simulation.cluster.computer import Crashed
 from ostraka.simulation.cluster.disk import SECTOR, SimulatedDisk
 from ostraka.storage.identity import Identity
-from ostraka.storage.wal import SYNC_POINTS, Wal
+from ostraka.storage.log.wal import SYNC_POINTS, Wal
 
 from .lying_disk import skip_sync
 

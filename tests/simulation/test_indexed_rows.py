@@ -8,8 +8,8 @@ from ostraka.database.mvcc import history_key
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes
 from ostraka.storage.indexed import INDEX_SETTINGS
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.table import Table
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.table import Table
 
 
 def test_members_start_with_an_index_and_outdated_rows_after_crashes(monkeypatch: pytest.MonkeyPatch) -> None:

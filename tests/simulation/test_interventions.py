@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ostraka.cli.simulate import _parse
+from ostraka.cli.commands.tools.simulate import _parse
 from ostraka.simulation.faults.interventions import MAX_INTERVENTIONS, parse_all
 from ostraka.simulation.tools import sweep
 from ostraka.simulation.tools.scenario import Scenario

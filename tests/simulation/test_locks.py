@@ -16,9 +16,9 @@ import pytest
 from ostraka.consensus.raft import new_entries
 from ostraka.database import commands, lease, machine
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.server.process.lease_expiry import LeaseExpiry
-from ostraka.server.services.lease_renewals import LeaseRenewals
-from ostraka.server.services.lock_queue import LockQueue
+from ostraka.server.services.leases.renewals import LeaseRenewals
+from ostraka.server.services.locks.lock_queue import LockQueue
+from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.simulation.cluster.world import WORKLOADS, SeedFailed, World
 from ostraka.simulation.faults.faults import (
     Crashes,

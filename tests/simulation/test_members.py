@@ -13,7 +13,7 @@ import pytest
 
 from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.raft import membership
-from ostraka.server.process import member_lifecycle
+from ostraka.server.tasks import member_lifecycle
 from ostraka.simulation.cluster import network
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import (

@@ -38,8 +38,8 @@ from ostraka.simulation.faults.faults import (
     SlowDisks,
     TornWrites,
 )
-from ostraka.storage import hard_state
-from ostraka.storage.wal import SYNC_POINTS
+from ostraka.storage.log import hard_state
+from ostraka.storage.log.wal import SYNC_POINTS
 from ostraka.transport import wire
 
 from .lying_disk import skip_sync

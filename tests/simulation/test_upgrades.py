@@ -11,7 +11,7 @@ import pytest
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
-from ostraka.server.process import member_lifecycle
+from ostraka.server.tasks import member_lifecycle
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Losses, MemberChanges, Partitions
 from ostraka.simulation.faults.upgrades import Upgrades

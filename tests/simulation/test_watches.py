@@ -16,7 +16,7 @@ from ostraka.database import commands, machine, mvcc
 from ostraka.database import watch as watching
 from ostraka.database.watch import ChangeBatch, Watcher, Watchers
 from ostraka.database.watch_index import WatchedRange
-from ostraka.server.services.watch import Watch, WatchStream
+from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Fault, Partitions
 

@@ -20,12 +20,12 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from ostraka.cli.cluster import SERVE, Node
-from ostraka.cli.proxies import Link, Proxied
-from ostraka.cli.recorded_member import RECORDED
-from ostraka.cli.recording import Recording
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import SERVE, Node
+from ostraka.harness.proxies import Link, Proxied
+from ostraka.harness.recorded_member import RECORDED
+from ostraka.harness.recording import Recording
 from tests.process.conftest import FAST
 from tests.process.recorder import leader_of
 from tests.soak.buckets import BucketClients

@@ -13,9 +13,9 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ostraka.cli.cluster import Address, Cluster, Node
-from ostraka.cli.proxies import Link
-from ostraka.server.process.disk_space import RECOVERED_FREE_BYTES, RESERVE_BYTES
+from ostraka.harness.cluster import Address, Cluster, Node
+from ostraka.harness.proxies import Link
+from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES, RESERVE_BYTES
 
 INSIDE = "OSTRAKA_TEST_INSIDE"
 UNSHARE = ("unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")

@@ -29,7 +29,7 @@ from typing import Any
 from ostraka.api.gateway_paths import ROUTES
 from ostraka.api.services import KEYSPACE as KEYSPACE_METADATA
 from ostraka.api.services import METHODS, Method
-from ostraka.cli.cluster import Cluster, Node, environment, free_ports
+from ostraka.harness.cluster import Cluster, Node, environment, free_ports
 from ostraka.model.consistency import CONSISTENCY, MAX_STALENESS, MAX_WAIT, SESSION, Consistency
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.transport.http2.client import ClientConnection, Outcome

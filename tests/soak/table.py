@@ -26,10 +26,10 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.node.state_location import DESCRIPTORS, Descriptor
+from ostraka.node.snapshots.state_location import DESCRIPTORS, Descriptor
 from ostraka.storage import deferred
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Table
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import Table
 
 GROUPS = 0, 7
 KEYS = 20

@@ -19,9 +19,9 @@ from pathlib import Path
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main as ostraka
-from ostraka.cli.cluster import SERVE, Cluster
 from ostraka.client import Client
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
+from ostraka.harness.cluster import SERVE, Cluster
 from tests.releases import RELEASES, ROOT, check_out
 
 WRITERS = 2  # For each kind of keyspace.

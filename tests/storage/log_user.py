@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ostraka.storage.identity import Identity
-from ostraka.storage.wal import Replay, Wal
+from ostraka.storage.log.wal import Replay, Wal
 
 from .memory_disk import MemoryDisk
 

@@ -10,13 +10,14 @@ from queue import SimpleQueue
 
 import pytest
 
-from ostraka.storage import deferred, rocks_store
-from ostraka.storage.backing import Batch
+from ostraka.storage import deferred
 from ostraka.storage.deferred import FIRST_ORIGINAL
-from ostraka.storage.memory_store import MemoryStore
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Store, Table
+from ostraka.storage.table import rocks_store
+from ostraka.storage.table.backing import Batch
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import Store, Table
 from tests.storage.test_table import LOOPS, Loop, P, flush
 from tests.storage.test_table_model import COPIES, PREFIXES, SEEDS, Compared, Rows, between, rows_of
 

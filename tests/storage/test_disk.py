@@ -18,8 +18,8 @@ import pytest
 from ostraka.errors import DirectoryInUse
 from ostraka.storage.disk import BLOCK, MAX_QUICK_BYTES, QUICK, Done, ThreadDisk
 from ostraka.storage.identity import Identity
-from ostraka.storage.log_directory import remember_log_directory
-from ostraka.storage.wal import Wal
+from ostraka.storage.log.log_directory import remember_log_directory
+from ostraka.storage.log.wal import Wal
 
 
 class Loop:
@@ -334,7 +334,7 @@ import os, sys
 from queue import SimpleQueue
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import Identity
-from ostraka.storage.wal import Wal
+from ostraka.storage.log.wal import Wal
 loop = SimpleQueue()
 disk = ThreadDisk(sys.argv[1], loop.put)
 told = []

@@ -9,8 +9,8 @@ import google_crc32c
 import pytest
 
 from ostraka.errors import NewerFormat
-from ostraka.storage.hard_state import FILE, SYNC_POINTS, HardStates, Kept
 from ostraka.storage.identity import Identity
+from ostraka.storage.log.hard_state import FILE, SYNC_POINTS, HardStates, Kept
 
 from .memory_disk import Crashed, Inode, MemoryDisk
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from ostraka.errors import StorageError
-from ostraka.storage import rocks_store
-from ostraka.storage.backing import successor
 from ostraka.storage.indexed import INDEX_LOG, encode_settings
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table import rocks_store
+from ostraka.storage.table.backing import successor
+from ostraka.storage.table.rocks_store import RocksStore
 from tests.storage.test_deferred import KEYS, find_copy
 from tests.storage.test_indexed import MISSES, SUMMARIES, IndexedHistory, visible_rows
 from tests.storage.test_table import LOOPS, P, flush

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.server.process.allocator import release_unused_memory
-from ostraka.storage.index_pages import BUCKET_BYTES, END, IndexPages
+from ostraka.storage.index.index_pages import BUCKET_BYTES, END, IndexPages
 
 USED_BYTES = 8 << 20  # The total size of the large pages in a memory test.
 MARGIN_BYTES = USED_BYTES // 4  # The margin for the interpreter's own allocations.

@@ -12,15 +12,16 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.errors import Corruption, StorageError
-from ostraka.storage import deferred, indexed, rocks_store
-from ostraka.storage import table as table_module
-from ostraka.storage.backing import Batch, successor
+from ostraka.storage import deferred, indexed
 from ostraka.storage.deferred import FIRST_ORIGINAL
 from ostraka.storage.indexed import FIRST_UNINDEXED, INDEX_LOG, INDEX_SETTINGS
-from ostraka.storage.memory_store import MemoryStore
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Table
+from ostraka.storage.table import rocks_store
+from ostraka.storage.table import table as table_module
+from ostraka.storage.table.backing import Batch, successor
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import Table
 from tests.storage.test_deferred import (
     CACHE_BYTES,
     KEYS,

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from ostraka.storage import key_index
-from ostraka.storage.key_index import HASH_BYTES, MAX_CHANGES_PER_RECORD, KeyIndex
+from ostraka.storage.index import key_index
+from ostraka.storage.index.key_index import HASH_BYTES, MAX_CHANGES_PER_RECORD, KeyIndex
 from tests.storage.test_table_model import SEEDS
 
 VALUE_BYTES = 40

@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from ostraka.database.digest import scan_in_slices
 from ostraka.errors import Corruption, OstrakaError, StorageError
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Store, Table
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import Store, Table
 from tests.database.test_results import MB, at_most
 
 P = b"group-1/gen0/"  # As long as the prefix of a group.
@@ -405,7 +405,7 @@ _CHILD = """
 import os, sys
 from pathlib import Path
 from queue import SimpleQueue
-from ostraka.storage.rocks_store import RocksStore
+from ostraka.storage.table.rocks_store import RocksStore
 loop = SimpleQueue()
 store = RocksStore(Path(sys.argv[1]), loop.put)
 one, two = store.table(b"one"), store.table(b"two")

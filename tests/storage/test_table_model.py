@@ -10,11 +10,11 @@ from queue import SimpleQueue
 
 import pytest
 
-from ostraka.node.state_location import Descriptor
-from ostraka.storage.backing import Pinned
+from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.deferred import FIRST_ORIGINAL
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Store, Table
+from ostraka.storage.table.backing import Pinned
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import Store, Table
 from tests.storage.test_table import LOOPS, Loop, compact, flush
 
 Rows = dict[bytes, bytes]

@@ -21,12 +21,12 @@ import rocksdict
 
 from ostraka.errors import Corruption, NewerFormat, Overloaded, StorageError
 from ostraka.server.process.server import Server
-from ostraka.storage import rocks
-from ostraka.storage import rocks_store as module
 from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.rocks import FILES_PER_COMPACTION, FLUSHES_PER_MERGE
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import Table
+from ostraka.storage.table import rocks
+from ostraka.storage.table import rocks_store as module
+from ostraka.storage.table.rocks import FILES_PER_COMPACTION, FLUSHES_PER_MERGE
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import Table
 from tests.storage.test_table import LOOPS, Loop, P, compact, flush
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="/proc makes the errors")

@@ -10,11 +10,11 @@ import google_crc32c
 import pytest
 
 from ostraka.errors import Corruption, NewerFormat, StorageError, WrongIdentity
-from ostraka.storage import segment
 from ostraka.storage.disk import BLOCK
 from ostraka.storage.identity import read_identity
-from ostraka.storage.segment import BATCH_SIZE, HEADER_SIZE, RECORD_SIZE
-from ostraka.storage.wal import Replay, Wal, read_undamaged_records, require_known_format, segment_name
+from ostraka.storage.log import segment
+from ostraka.storage.log.segment import BATCH_SIZE, HEADER_SIZE, RECORD_SIZE
+from ostraka.storage.log.wal import Replay, Wal, read_undamaged_records, require_known_format, segment_name
 
 from .log_user import ME, SEGMENT, LogUser
 from .memory_disk import SECTOR, Crashed, MemoryDisk

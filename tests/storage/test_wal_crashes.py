@@ -8,7 +8,7 @@ from typing import get_args
 import pytest
 
 from ostraka.errors import Corruption
-from ostraka.storage.wal import SYNC_POINTS
+from ostraka.storage.log.wal import SYNC_POINTS
 
 from .log_user import LogUser
 from .memory_disk import Crash, Crashed, MemoryDisk

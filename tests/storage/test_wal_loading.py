@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from ostraka.errors import Corruption, StorageError
-from ostraka.storage import wal as wals
-from ostraka.storage.wal import Wal
+from ostraka.storage.log import wal as wals
+from ostraka.storage.log.wal import Wal
 
 from .log_user import ME
 from .memory_disk import MemoryDisk

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from ostraka.server.process.config import MAX_REQUEST_BYTES
-from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
 from ostraka.transport.network import Channel

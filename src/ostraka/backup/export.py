@@ -32,7 +32,7 @@ from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.machine import Table, TableView
 from ostraka.model.requests import SnapshotMeta
-from ostraka.node.state_location import APPLIED, DESCRIPTORS, decode_meta, stored_descriptor
+from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, decode_meta, stored_descriptor
 from ostraka.storage.read_only import ReadOnlyStore
 
 
@@ -41,7 +41,7 @@ class MemberState(NamedTuple):
 
     applied: SnapshotMeta
     database: DatabaseState
-    table: Table  # Its rows `c` may be outdated: see `storage.table`. A backup doesn't need them.
+    table: Table  # Its rows `c` may be outdated: see `storage.table.table`. A backup doesn't need them.
 
 
 def read_state(directory: Path) -> MemberState:

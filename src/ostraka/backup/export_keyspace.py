@@ -24,7 +24,7 @@ from ostraka.database import mvcc
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
-from ostraka.node.state_location import DESCRIPTORS, stored_descriptor
+from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
 from ostraka.sharding.commands import OwnedRange, Timestamp
 from ostraka.sharding.routing import owner_at
 from ostraka.sharding.rows import ShardState

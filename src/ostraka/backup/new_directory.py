@@ -18,14 +18,14 @@ import msgspec
 from ostraka.errors import ConfigurationError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Index
 from ostraka.model.requests import Members, SnapshotMeta
-from ostraka.node.state_location import APPLIED, Descriptor
+from ostraka.node.snapshots.state_location import APPLIED, Descriptor
 from ostraka.storage.birth_record import Birth, write_birth
 from ostraka.storage.disk import LOCK, ThreadDisk
 from ostraka.storage.identity import Identity
-from ostraka.storage.log_directory import SplitDisk, remember_log_directory
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import TABLE_DIRECTORY, Table
-from ostraka.storage.wal import Wal
+from ostraka.storage.log.log_directory import SplitDisk, remember_log_directory
+from ostraka.storage.log.wal import Wal
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY, Table
 
 FIRST_INDEX: Final = 1
 """The log position of the state. It is not 0, so that a member with an empty log can't continue from there."""

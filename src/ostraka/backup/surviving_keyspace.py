@@ -18,7 +18,7 @@ from ostraka.database.commands import Keyspace
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis, pack
-from ostraka.node.keyspaces import machines
+from ostraka.node.keyspaces.sharded import machines
 from ostraka.sharding.commands import (
     ABORTED,
     ListPrepared,

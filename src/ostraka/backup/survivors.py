@@ -41,16 +41,16 @@ from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongId
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, ClusterTime, GroupId, Index, NodeId
 from ostraka.model.machine import Table
 from ostraka.model.requests import Members, SnapshotMeta, genesis
-from ostraka.node.state_location import APPLIED, DESCRIPTORS, decode_meta, record_decoder, stored_descriptor
+from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, decode_meta, record_decoder, stored_descriptor
 from ostraka.storage.birth_record import Birth, read_birth
-from ostraka.storage.damage import marked_damage
-from ostraka.storage.hard_state import Kept, read_hard_states
 from ostraka.storage.identity import Identity, read_identity
-from ostraka.storage.log_directory import DirectoryFiles, log_directory
+from ostraka.storage.log.hard_state import Kept, read_hard_states
+from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
+from ostraka.storage.log.segment import Record
+from ostraka.storage.log.wal import read_undamaged_records
 from ostraka.storage.read_only import ReadOnlyStore, keep_stopped, open_without_writing
-from ostraka.storage.segment import Record
-from ostraka.storage.table import TABLE_DIRECTORY
-from ostraka.storage.wal import read_undamaged_records
+from ostraka.storage.table.damage import marked_damage
+from ostraka.storage.table.table import TABLE_DIRECTORY
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _ERRORS_OF_THE_PROCESS: Final = errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from io import TextIOWrapper
 
-from ostraka.cli.commands import TOP_LEVEL, Group
+from ostraka.cli.command_table import TOP_LEVEL, Group
 
 INTERRUPTED = 130  # The exit code after Ctrl-C, as in shells.
 USAGE = TOP_LEVEL.usage("ostraka")
@@ -62,7 +62,7 @@ def _run(path: str, group: Group, words: list[str]) -> int:
 
 def _import(function: str) -> Callable[..., int]:
     """Import a function only when it is needed, so that each command starts quickly."""
-    module, name = function.split(".")
+    module, name = function.rsplit(".", 1)
     found: Callable[..., int] = getattr(import_module(f"ostraka.cli.{module}"), name)
     return found
 

@@ -20,7 +20,7 @@ from ostraka.cli.connection import (
     open_client,
 )
 from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
-from ostraka.cli.settings import duration_argument, quotes_error
+from ostraka.cli.serve.settings import duration_argument, quotes_error
 from ostraka.client import Client
 from ostraka.client.channel import Metadata
 from ostraka.client.endpoints import parse_endpoint

@@ -35,9 +35,9 @@ from ostraka.database.commands import MemberInfo
 from ostraka.errors import OstrakaError
 from ostraka.server.connections.gateway import HTTP_OF
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.services.cluster import known_members
-from ostraka.server.services.maintenance import Maintenance
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.cluster.maintenance import Maintenance
+from ostraka.server.services.cluster.service import known_members
 from ostraka.transport.http2.errors import Status as GrpcStatus
 from ostraka.transport.http2.server import Router
 

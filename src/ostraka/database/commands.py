@@ -476,7 +476,7 @@ class SetAlarm(Command, frozen=True, tag=40):
 
 
 class CompareStates(Command, frozen=True, tag=41):
-    """Let all members hash their state as it is after this command's entry: see `server.process.corruption_check`."""
+    """Let all members hash their state as it is after this command's entry: see `server.tasks.corruption_check`."""
 
 
 class ReportHash(Command, frozen=True, tag=42):

@@ -37,8 +37,8 @@ encode_change_id: Final = struct.Struct(">QI").pack
 """Encodes a change id from the revision and the change's number in it."""
 
 COPIES: Final = b"c", b"h"
-"""The row `c` of a key is a copy of the key's last change in the history `h`: see `storage.table.Copies`. A compaction
-does not remove this change."""
+"""The row `c` of a key is a copy of the key's last change in the history `h`: see `storage.table.table.Copies`. A
+compaction does not remove this change."""
 
 CHANGE_ID_BYTES: Final = 12
 UNLIMITED_ROWS: Final = 1 << 60

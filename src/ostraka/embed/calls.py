@@ -49,7 +49,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.leveled_reads import LeveledReads
+from ostraka.node.reads.levels import LeveledReads
 
 MAX_WAITING_CALLS: Final = 100_000  # Above this, calls are refused.
 MAX_OPEN_REQUESTS: Final = 16  # Unanswered requests. The cluster keeps more replies of a session.

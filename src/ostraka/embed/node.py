@@ -34,8 +34,8 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
-from ostraka.server.process.member_lifecycle import membership_view
 from ostraka.server.process.server import Server, hello_of
+from ostraka.server.tasks.member_lifecycle import membership_view
 from ostraka.transport.urls import UNIX
 
 T = TypeVar("T")

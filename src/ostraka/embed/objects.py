@@ -9,7 +9,7 @@ members must write it after the same log entry, and only a new command version m
 If a method raises, the object is restored from its last saved state, and the calls since then are repeated. So the
 state is a function of the log alone, if the methods are deterministic. If they are not, the replies of the members
 differ. The row `w` has a checksum of all replies, so a comparison of the members' rows finds that
-(`server.process.corruption_check`).
+(`server.tasks.corruption_check`).
 
 The other rows depend on the versions of the classes, which differ during an upgrade. So their keys begin with a zero
 byte, which excludes them from comparisons. Where members may lie, digests must include them, and all members need the

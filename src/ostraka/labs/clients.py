@@ -17,7 +17,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.leveled_reads import LeveledReads
+from ostraka.node.reads.levels import LeveledReads
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World

@@ -12,8 +12,8 @@ from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.node.group import Group
-from ostraka.node.leveled_reads import LeveledReads
-from ostraka.node.reads import Ready
+from ostraka.node.reads.levels import LeveledReads
+from ostraka.node.reads.waiting import Ready
 from ostraka.simulation.tools.trace import Sink
 
 MAX_STALENESS: Final = 300 * MILLISECOND

@@ -17,7 +17,7 @@ from ostraka.model.events import Event
 from ostraka.model.ids import Duration, GroupId, Index, Instant, NodeId, SaveToken
 
 if TYPE_CHECKING:
-    from ostraka.storage.table import Table
+    from ostraka.storage.table.table import Table
 
 
 class Driver(ABC):

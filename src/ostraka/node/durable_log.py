@@ -1,7 +1,7 @@
 """The write-ahead log that all replicas of a host share, and the rule "save before send".
 
 A message that promises something waits until its records are durable. Terms and votes have a second copy
-(`storage.hard_state`), and count as durable only when both copies are.
+(`storage.log.hard_state`), and count as durable only when both copies are.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from ostraka.model.effects import Record
 from ostraka.model.ids import GroupId, Index
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore
-from ostraka.node.log_damage import open_log
-from ostraka.node.rollback import OwnLog
-from ostraka.storage.hard_state import HardStates, Kept
+from ostraka.node.recovery.log_damage import open_log
+from ostraka.node.recovery.rollback import OwnLog
 from ostraka.storage.identity import Identity
+from ostraka.storage.log.hard_state import HardStates, Kept
 from ostraka.transport import wire
 
 MAX_SEGMENTS: Final = 8
@@ -196,7 +196,7 @@ class DurableLog:
         self.hard_states.keep(driver.id, Kept(records, driver.can_recover_log, log_damage))
 
     def begin_generation(self, generation: int) -> None:
-        """Continue in this generation after a rollback, once it is durable: see `node.rollback`."""
+        """Continue in this generation after a rollback, once it is durable: see `node.recovery.rollback`."""
         self.hard_states.keep_generation(generation)
         self.hard_states.save(self._copied)
 

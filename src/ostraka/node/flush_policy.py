@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.storage.wal import SEGMENT_SIZE
+from ostraka.storage.log.wal import SEGMENT_SIZE
 
 COMMIT_INTERVAL: Final[Duration] = 10 * MILLISECOND
 """Longest delay before applied changes are written to the store."""

@@ -14,8 +14,8 @@ from ostraka.model.ids import DEFAULT_GROUP, GroupId, Instant
 from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL
 from ostraka.node.host_core import HostCore
-from ostraka.node.rollback import OwnLog
-from ostraka.storage.rocks import Compacted
+from ostraka.node.recovery.rollback import OwnLog
+from ostraka.storage.table.rocks import Compacted
 
 
 class Flusher:

@@ -27,18 +27,18 @@ from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.flushing import Flusher
 from ostraka.node.host_core import HostCore
-from ostraka.node.reads import ReadWaiters, Ready
+from ostraka.node.reads.waiting import ReadWaiters, Ready
 from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import rejection_error, stopped_error, stranded_error
 from ostraka.node.signing import GroupSigner
-from ostraka.node.snapshot_transfer import run_in_steps
-from ostraka.node.snapshots import GroupSnapshots
-from ostraka.node.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
+from ostraka.node.snapshots.group_snapshots import GroupSnapshots
+from ostraka.node.snapshots.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
+from ostraka.node.snapshots.transfer import run_in_steps
 from ostraka.node.turns import Turns
 
 if TYPE_CHECKING:
-    from ostraka.storage.backing import Pinned
-    from ostraka.storage.table import Table
+    from ostraka.storage.table.backing import Pinned
+    from ostraka.storage.table.table import Table
 
 Answer = Callable[[bytes | None, OstrakaError | None], None]
 """Called once, with the reply, or with an error that says whether the request was executed."""

@@ -19,18 +19,18 @@ from ostraka.node.flushing import Flusher
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.links import Links
-from ostraka.node.log_damage import RECOVERS, require_other_quorum
 from ostraka.node.metrics import NodeMetrics
-from ostraka.node.rollback import OLDER_COPY
-from ostraka.node.rollback_recovery import RollbackRecovery
+from ostraka.node.recovery.log_damage import RECOVERS, require_other_quorum
+from ostraka.node.recovery.rollback import OLDER_COPY
+from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.node.signing import GroupSigner, NoSigner, Signer
-from ostraka.node.snapshot_transfer import UNUSED_TIMEOUT
-from ostraka.node.state_location import group_prefix, record_decoder
+from ostraka.node.snapshots.state_location import group_prefix, record_decoder
+from ostraka.node.snapshots.transfer import UNUSED_TIMEOUT
 from ostraka.node.turns import Turns
 from ostraka.sharding.read_memory import ReadMemory
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
-from ostraka.storage.table import Store
+from ostraka.storage.table.table import Store
 from ostraka.transport.network import Network
 
 

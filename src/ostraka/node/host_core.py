@@ -12,9 +12,9 @@ from ostraka.node.clock import Clock
 from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.node.metrics import NodeMetrics
-from ostraka.node.state_location import DESCRIPTORS
+from ostraka.node.snapshots.state_location import DESCRIPTORS
 from ostraka.storage.disk import Disk
-from ostraka.storage.table import Store
+from ostraka.storage.table.table import Store
 from ostraka.transport.network import Network
 
 

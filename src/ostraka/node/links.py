@@ -13,8 +13,8 @@ from ostraka.model import events
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
-from ostraka.node.probation import Probation
-from ostraka.node.rollback_recovery import RollbackRecovery
+from ostraka.node.recovery.probation import Probation
+from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.storage.identity import Identity
 from ostraka.transport import wire
 

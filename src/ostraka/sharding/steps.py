@@ -1,8 +1,8 @@
 """Steps of a coordinator: its requests to the groups on its node.
 
 A coordinator is a generator. It yields a step, and is resumed with the step's result; a step that fails raises its
-error at the `yield`. `node.step_runner` carries out the steps in production and in the simulator, and tests carry them
-out in any order, on state machines without a log.
+error at the `yield`. `node.keyspaces.step_runner` carries out the steps in production and in the simulator, and tests
+carry them out in any order, on state machines without a log.
 
 A work has a time limit. After it, each step that would wait raises `TimedOut`; the others still work.
 

@@ -2,7 +2,7 @@
 
 Each change of a key appends an original row to the history, and replaces the key's present row, which is a copy of the
 original (`table.Copies`). With millions of copies, it is slow to find the old copy, and to merge the new one into the
-store's files. So a large table keeps a summary of each small copy in memory (`storage.key_index`). The summary
+store's files. So a large table keeps a summary of each small copy in memory (`storage.index.key_index`). The summary
 identifies the original row, and contains everything that the next change needs. A change then replaces only the
 summary, and the stored copy becomes outdated.
 
@@ -25,8 +25,8 @@ from weakref import ref
 import msgspec
 
 from ostraka.errors import StorageError
-from ostraka.storage.backing import Backing, Batch, Pair, View, successor
-from ostraka.storage.key_index import KeyIndex
+from ostraka.storage.index.key_index import KeyIndex
+from ostraka.storage.table.backing import Backing, Batch, Pair, View, successor
 
 INDEX_SETTINGS: Final = b"\0index"
 """Key of the row with the index's salt and number of pages. A table without this row has no index."""

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.errors import Corruption, DirectoryInUse, StorageError
-from ostraka.storage.backing import Batch
 from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import LOCK
-from ostraka.storage.families import Families
 from ostraka.storage.indexed import Summaries
-from ostraka.storage.rocks_library import rocksdict
-from ostraka.storage.rocks_store import RocksReader
-from ostraka.storage.table import Copies, Table
+from ostraka.storage.table.backing import Batch
+from ostraka.storage.table.families import Families
+from ostraka.storage.table.rocks_library import rocksdict
+from ostraka.storage.table.rocks_store import RocksReader
+from ostraka.storage.table.table import Copies, Table
 
 OPENING_ATTEMPTS: Final = 20
 """Maximum number of attempts to open a store. An attempt fails if the member replaces files meanwhile."""

@@ -4,7 +4,7 @@
 - `cluster`  `ClusterUnderTest`, which the fixtures return
 - `server`   the server of these clusters
 
-`ostraka.cli.proxies` cuts the connections between members.
+`ostraka.harness.proxies` cuts the connections between members.
 
 The fixture `ostraka_world`, for simulated clusters, is in `ostraka.simulation.plugin`.
 """

@@ -11,11 +11,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from ostraka.cli.cluster import START_TIMEOUT, ClusterFailed, Node
-from ostraka.cli.proxies import Proxied
-from ostraka.cli.recording import Recorder, Recording
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import START_TIMEOUT, ClusterFailed, Node
+from ostraka.harness.proxies import Proxied
+from ostraka.harness.recording import Recorder, Recording
 from ostraka.simulation.tools.trace import Sink
 from ostraka.testing.server import delay_file
 from ostraka.transport.keys import CLUSTER_KEYS_FILE

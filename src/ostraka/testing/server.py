@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from ostraka.cli.__main__ import main
-from ostraka.cli.recorded_member import record_on_request
+from ostraka.harness.recorded_member import record_on_request
 
 
 def delay_file(data_dir: Path) -> Path:

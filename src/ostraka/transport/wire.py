@@ -46,7 +46,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
-    """A message of the consensus protocol, which the engine decodes, and the sender's log: see `node.rollback`."""
+    """A consensus message, which the engine decodes, and the sender's log: see `node.recovery.rollback`."""
 
     group: GroupId
     message: msgspec.Raw
@@ -105,7 +105,7 @@ class Roster(Frame, frozen=True, gc=False, tag=5):
 
 
 class CheckDisk(Frame, frozen=True, gc=False, tag=6):
-    """A member with a blank disk asks whether another disk is registered for it. See `node.probation`."""
+    """A member with a blank disk asks whether another disk is registered for it. See `node.recovery.probation`."""
 
     group: GroupId
     disk: int

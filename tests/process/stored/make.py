@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from ostraka.cli.__main__ import main as ostraka
-from ostraka.cli.cluster import Cluster, Node
 from ostraka.client import Client
+from ostraka.harness.cluster import Cluster, Node
 from tests.process.lying_server import BEGINS_INDEX, COMPACTS, KEEPS_DEFERRED
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")

@@ -180,7 +180,7 @@ class _Watches:
         self._next_id = 0
 
     def on_message(self, message: bytes) -> None:
-        """Handle a request, as `server.services.watch` does."""
+        """Handle a request, as `server.services.watch.service` does."""
         ask = parsed(self._call, message)
         if ask is None:
             self.on_cancel()

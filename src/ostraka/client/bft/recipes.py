@@ -1,6 +1,6 @@
 """Handlers of etcd's Lock and Election services for the gateway. Their replies are confirmed by f + 1 members.
 
-Follows:  `server.services.lock` and `server.services.election`, with the same replies.
+Follows:  `server.services.locks.lock` and `server.services.locks.election`, with the same replies.
 Departs:  the header of a campaign's reply always has the revision of the leader's key, even if the key existed before.
 """
 

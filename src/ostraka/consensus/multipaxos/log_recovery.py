@@ -2,7 +2,7 @@
 
 Follows:  Chandra et al., "Paxos Made Live" (2007), §5.1 (disk corruption: a replica that lost its state promises
           nothing before it has seen a full instance); Alagappan et al., "Protocol-Aware Recovery" (FAST '18).
-Departs:  of the state before the damage, only the promise is needed. `storage.hard_state` keeps two copies of it.
+Departs:  of the state before the damage, only the promise is needed. `storage.log.hard_state` keeps two copies of it.
 Evidence: tests/stories/multipaxos/test_log_recovery.py, and the simulator with the faults BitRot and LastCopies.
 
 The goal is the last slot in which a leader had proposed at some instant after the restart. During recovery a replica

@@ -3,7 +3,7 @@
 Follows:  Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST '18 (CTRL): damaged data
           is fetched from the other replicas, and a replica that can't know which entries it had does not vote.
 Departs:  the paper repairs a damaged log entry by entry. Here no entry of a damaged log is trusted, so no replica is
-          asked which entries may be forgotten. Only term and vote must survive: `storage.hard_state` has a copy.
+          asked which entries may be forgotten. Only term and vote must survive: `storage.log.hard_state` has a copy.
 Evidence: tests/stories/raft/test_log_recovery.py, invariants.QuorumLog, invariants.CommittedIsDurable, and the
           simulator with the faults BitRot and LastCopies. Proof: docs/decisions/0006-a-damaged-log-is-recovered.md.
 

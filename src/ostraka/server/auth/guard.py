@@ -19,10 +19,10 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.database.users import Caller
 from ostraka.server.auth.second_check import SecondCheck, WaitingStream
-from ostraka.server.services.catching_up import LOCAL_READS, call_after_catching_up, stream_after_catching_up
-from ostraka.server.services.keyspace_calls import DEFAULT
-from ostraka.server.services.leveled_kv import names_level
-from ostraka.server.services.member import Member
+from ostraka.server.kv.leveled_kv import names_level
+from ostraka.server.rpc.catching_up import LOCAL_READS, call_after_catching_up, stream_after_catching_up
+from ostraka.server.rpc.keyspace_calls import DEFAULT
+from ostraka.server.rpc.member import Member
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.server import Receiver, Route, Router, ServerCall, UnaryHandler
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ostraka.server.services.calls import PendingCall, Tally
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import PendingCall, Tally
+from ostraka.server.rpc.member import Member
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, ServerCall, StreamHandler

@@ -30,8 +30,8 @@ from ostraka.api.services import Method
 from ostraka.model.ids import Instant
 from ostraka.server.connections.backpressure import unread_bytes
 from ostraka.server.process.loop_clock import now
-from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
+from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE

@@ -26,7 +26,7 @@ from ostraka.server.connections.gateway import Gateway
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.server import Router
 
 ORIGIN: Final = re.compile(r"https?://([^/]*)", re.IGNORECASE)

@@ -14,7 +14,7 @@ from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
-    from ostraka.server.services.member import Member
+    from ostraka.server.rpc.member import Member
 
 MAX_LARGE_REQUEST_BYTES = 8 << 20
 """Total size in bytes of the large requests in progress. When it is reached, further ones wait. This is an eighth of

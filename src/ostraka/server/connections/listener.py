@@ -42,9 +42,9 @@ from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, Only, RefusingRouter
 from ostraka.server.process.counters import Traffic
 from ostraka.server.process.loop_clock import LoopClock, now
-from ostraka.server.services.calls import MESSAGE_OVERHEAD_BYTES
-from ostraka.server.services.keyspace_calls import port_router
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
+from ostraka.server.rpc.keyspace_calls import port_router
+from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.frames import PREFACE

@@ -17,7 +17,7 @@ from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.errors import Corruption, OstrakaError
 from ostraka.model.ids import SECOND
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
 from ostraka.translation.refusals import NO_LEADER, TIMED_OUT
 
 Check = Callable[[], Awaitable[str]]

@@ -16,7 +16,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, WrongIdentity
 from ostraka.files import sync_directory
 from ostraka.server.process.config import ServerConfig
-from ostraka.storage.table import TABLE_DIRECTORY
+from ostraka.storage.table.table import TABLE_DIRECTORY
 
 _OF_ETCD: Final = "member"
 _CONVERTING: Final = "member.converting"

@@ -9,7 +9,7 @@ from ostraka.model.ids import NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.metrics import Histogram
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
 from ostraka.transport.peer_traffic import PeerTraffic
 
 

@@ -31,9 +31,9 @@ from ostraka.node.metrics import (
     Histogram,
 )
 from ostraka.server.process.counters import Activity, Traffic
-from ostraka.server.process.key_count import KeyCount
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.key_count import KeyCount
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.peer_traffic import PeerTraffic
 

@@ -43,12 +43,12 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, NodeId
 from ostraka.model.requests import Members as Configuration
-from ostraka.node.buckets import SESSION_KEY_BYTES, Buckets
 from ostraka.node.flush_policy import small_volume_policy
 from ostraka.node.group import Group
 from ostraka.node.handover import Handover
 from ostraka.node.host import Host
-from ostraka.node.keyspaces import Keyspaces
+from ostraka.node.keyspaces.buckets import SESSION_KEY_BYTES, Buckets
+from ostraka.node.keyspaces.sharded import Keyspaces
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.signing import Signer
 from ostraka.server.auth.passwords import PasswordThread
@@ -56,42 +56,43 @@ from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.connections.wrong_scheme import Only
-from ostraka.server.process import bootstrap, disk_space
+from ostraka.server.process import bootstrap
 from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.allocator import release_unused_memory, reuse_large_blocks
-from ostraka.server.process.auto_compaction import AutoCompaction
-from ostraka.server.process.backup_process import start_export
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.corruption_check import CorruptionCheck
 from ostraka.server.process.counters import Activity, Traffic
-from ostraka.server.process.lease_expiry import LeaseExpiry
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
-from ostraka.server.process.member_lifecycle import (
+from ostraka.server.process.systemd import SystemdNotifier
+from ostraka.server.process.version import BUILD_NAME
+from ostraka.server.rpc.internal_errors import InternalErrors
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.cluster.service import known_members
+from ostraka.server.services.router import router_of
+from ostraka.server.tasks import disk_space
+from ostraka.server.tasks.auto_compaction import AutoCompaction
+from ostraka.server.tasks.backup_process import start_export
+from ostraka.server.tasks.corruption_check import CorruptionCheck
+from ostraka.server.tasks.lease_expiry import LeaseExpiry
+from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
     disk_conflict,
     has_registered_disk,
     membership_view,
     was_removed,
 )
-from ostraka.server.process.systemd import SystemdNotifier
-from ostraka.server.process.version import BUILD_NAME
-from ostraka.server.services.cluster import known_members
-from ostraka.server.services.internal_errors import InternalErrors
-from ostraka.server.services.member import Member
-from ostraka.server.services.router import router_of
 from ostraka.storage.birth_record import Birth
-from ostraka.storage.damage import mark_damaged, set_aside
 from ostraka.storage.disk import Disk, ThreadDisk
-from ostraka.storage.hard_state import HardStates
 from ostraka.storage.identity import FILE as IDENTITY
 from ostraka.storage.identity import Identity
-from ostraka.storage.log_directory import SplitDisk, choose_log_directory, remember_log_directory
-from ostraka.storage.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
-from ostraka.storage.rocks_library import require_rocksdict
-from ostraka.storage.rocks_store import RocksStore
-from ostraka.storage.table import TABLE_DIRECTORY, Store
-from ostraka.storage.wal import has_all_records, require_known_format
+from ostraka.storage.log.hard_state import HardStates
+from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
+from ostraka.storage.log.wal import has_all_records, require_known_format
+from ostraka.storage.table.damage import mark_damaged, set_aside
+from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
+from ostraka.storage.table.rocks_library import require_rocksdict
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY, Store
 from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
 from ostraka.transport.network import Network
@@ -103,7 +104,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from ostraka.server.connections.http import Http1Server
-    from ostraka.server.process.regular_backups import RegularBackups
+    from ostraka.server.tasks.regular_backups import RegularBackups
 
 SWITCH_INTERVAL: Final = 0.0005  # Seconds.
 MAX_OPEN_FILES: Final = 10_240  # The limit that macOS allows.
@@ -342,7 +343,7 @@ class Server:
     def _make_regular_backups(self) -> RegularBackups | None:
         if self.config.backups.directory is None:
             return None
-        from ostraka.server.process.regular_backups import RegularBackups  # Imported late to save memory.
+        from ostraka.server.tasks.regular_backups import RegularBackups  # Imported late to save memory.
 
         backups = RegularBackups(self.member, self.config)
         self._closers.append(backups.stop)

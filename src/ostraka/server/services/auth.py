@@ -30,7 +30,7 @@ from ostraka.node.group import Answer
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
 from ostraka.server.auth.simple_tokens import SimpleTokens, new_letters
-from ostraka.server.services.calls import (
+from ostraka.server.rpc.calls import (
     PendingCall,
     command_handler,
     finish,
@@ -40,8 +40,8 @@ from ostraka.server.services.calls import (
     refuse,
     when_available,
 )
-from ostraka.server.services.keyspace_calls import DEFAULT
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.keyspace_calls import DEFAULT
+from ostraka.server.rpc.member import Member
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall, UnaryHandler

@@ -41,8 +41,8 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.requests import Request
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.second_check import SecondCheck
-from ostraka.server.services.calls import PendingCall, Tally, finish, parse_request, refuse, when_available
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import PendingCall, Tally, finish, parse_request, refuse, when_available
+from ostraka.server.rpc.member import Member
 from ostraka.translation.buckets import Tokens, bucket_message, operation_of, type_named, value_message
 from ostraka.translation.refusals import TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status

@@ -7,8 +7,8 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
-from ostraka.server.services.calls import local_handler, malformed, refuse
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import local_handler, malformed, refuse
+from ostraka.server.rpc.member import Member
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall

@@ -28,7 +28,7 @@ from ostraka.errors import OstrakaError, Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.requests import Request
 from ostraka.server.auth.access import refusal_of
-from ostraka.server.services.calls import (
+from ostraka.server.rpc.calls import (
     PendingCall,
     Tally,
     answer,
@@ -38,8 +38,8 @@ from ostraka.server.services.calls import (
     refuse,
     when_available,
 )
-from ostraka.server.services.keyspace_calls import OPENING, OPENING_CHECK_INTERVAL, ShardedCall, find_keyspace
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.keyspace_calls import OPENING, OPENING_CHECK_INTERVAL, ShardedCall, find_keyspace
+from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -60,7 +60,7 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall, UnaryHandler
 
 if TYPE_CHECKING:
-    from ostraka.node.keyspaces import OpenKeyspace
+    from ostraka.node.keyspaces.sharded import OpenKeyspace
 
 MakeWork = Callable[[Gateway, Any], Work[Any]]
 """Makes the work of a call from its parsed request."""

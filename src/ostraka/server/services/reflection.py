@@ -8,8 +8,8 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import schema
 from ostraka.api.services import METHODS
-from ostraka.server.services.calls import Tally, malformed, refuse
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import Tally, malformed, refuse
+from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall
 

@@ -11,8 +11,8 @@ from ostraka.api import etcd
 from ostraka.api.packing import varint
 from ostraka.database.commands import Failure, RegisterSession, Reply, SessionBegun, encode
 from ostraka.model.requests import Request
-from ostraka.server.services.calls import PendingCall, finish, parse_request, refuse
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.calls import PendingCall, finish, parse_request, refuse
+from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.server import Router, ServerCall
 
 _REGISTER: Final = "/ostraka.v1.Sessions/Register"

@@ -21,9 +21,9 @@ from ostraka.errors import OstrakaError, PermissionDenied
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign
 from ostraka.node.group import propose_signed
-from ostraka.server.services.calls import PendingCall, Tally, finish, malformed, refuse
-from ostraka.server.services.member import Member
-from ostraka.server.services.watch import Watch, WatchStream
+from ostraka.server.rpc.calls import PendingCall, Tally, finish, malformed, refuse
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.translation.refusals import TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Router, ServerCall

@@ -16,12 +16,12 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId, roll
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members
-from ostraka.node.buckets import Buckets
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces import Keyspaces
-from ostraka.server.process.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
+from ostraka.node.keyspaces.buckets import Buckets
+from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.server.tasks.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
 from ostraka.simulation.cluster.computer import Computer, Crashed
 from ostraka.simulation.cluster.disk import SimulatedDisk
 from ostraka.simulation.cluster.keys import FakeSigner, with_keys
@@ -29,8 +29,8 @@ from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VE
 from ostraka.simulation.tools.trace import Started
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from ostraka.storage.memory_store import MemoryStore
-from ostraka.storage.table import UNLIMITED
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.storage.table.table import UNLIMITED
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World

@@ -18,10 +18,10 @@ from ostraka.errors import OstrakaError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.events import Event
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Epoch, Instant, NodeId, roll
-from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.snapshot_transfer import CHUNK_TIMEOUT, MAX_ATTEMPTS
+from ostraka.node.keyspaces.buckets import Buckets
+from ostraka.node.snapshots.transfer import CHUNK_TIMEOUT, MAX_ATTEMPTS
 from ostraka.simulation.cluster.computer import Crashed
 from ostraka.simulation.cluster.member import ClusterConfig, Member, peer_url
 from ostraka.simulation.cluster.network import SimulatedNetwork

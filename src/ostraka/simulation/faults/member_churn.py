@@ -17,7 +17,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.services.member_changes import (
+from ostraka.server.services.cluster.member_changes import (
     HANDOVER_TIMEOUT,
     Answer,
     MemberAdd,

@@ -18,8 +18,8 @@ from ostraka.errors import Corruption
 from ostraka.model.ids import Dice, NodeId, roll
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.disk import SECTOR, SimulatedDisk
-from ostraka.storage import hard_state
-from ostraka.storage.segment import HEADER_SIZE, read_segment
+from ostraka.storage.log import hard_state
+from ostraka.storage.log.segment import HEADER_SIZE, read_segment
 
 
 class Damage(StrEnum):

@@ -18,7 +18,7 @@ from typing import Final
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, encode
 from ostraka.embed.objects import ReplicatedObjects
-from ostraka.storage.memory_store import MemoryStore
+from ostraka.storage.table.memory_store import MemoryStore
 
 HASH_SEEDS: Final = (1, 2)
 

@@ -23,7 +23,7 @@ from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.leveled_reads import LeveledReads
+from ostraka.node.reads.levels import LeveledReads
 from ostraka.simulation.workloads.histories import Call, Program, RecordedWorkload
 
 if TYPE_CHECKING:

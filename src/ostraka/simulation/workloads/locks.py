@@ -22,9 +22,9 @@ from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
-from ostraka.server.process.lease_expiry import LeaseExpiry
-from ostraka.server.services.lease_renewals import LeaseRenewals
-from ostraka.server.services.lock_queue import LockQueue, LockWaiter
+from ostraka.server.services.leases.renewals import LeaseRenewals
+from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
+from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.simulation.cluster.computer import MILLION
 from ostraka.translation.locks import if_created_in
 

@@ -14,8 +14,8 @@ from ostraka.database.users import ReadAuth
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces import OpenKeyspace
-from ostraka.node.step_runner import Done
+from ostraka.node.keyspaces.sharded import OpenKeyspace
+from ostraka.node.keyspaces.step_runner import Done
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.steps import Work
 

@@ -18,9 +18,9 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.process.lease_expiry import LeaseExpiry
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
+from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.simulation.cluster.client_process import ClientProcess, Connection
 from ostraka.simulation.cluster.member import peer_url
 from ostraka.transport.http2.server import ServerConnection

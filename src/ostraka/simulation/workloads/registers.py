@@ -18,9 +18,9 @@ from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, Dice, Duration, Epoch, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
-from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.buckets import Buckets
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World

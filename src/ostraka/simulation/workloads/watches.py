@@ -22,8 +22,8 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.services import watch as production
-from ostraka.server.services.member import Member
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.watch import service as production
 from ostraka.translation import watches
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall

@@ -16,9 +16,9 @@ from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
-from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.simulation.cluster.client_process import ClientProcess
 from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault

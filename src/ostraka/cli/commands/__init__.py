@@ -1,0 +1,1 @@
+"""The subcommands of `ostraka`. `cli.command_table` lists them."""

@@ -1,0 +1,251 @@
+"""`ostraka keyspace`: creates, deletes, lists, shows and restores sharded keyspaces, and changes their ranges."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from ostraka.api import etcd
+from ostraka.api.services import METHODS
+from ostraka.backup.contents import newest_pairs, open_backup, summary
+from ostraka.backup.revisions import next_revision
+from ostraka.cli.command_table import KEYSPACE_KINDS
+from ostraka.cli.connection import open_client
+from ostraka.cli.request import (
+    DONE,
+    NOT_DONE,
+    WRONG_USAGE,
+    Table,
+    command_parser,
+    integer,
+    print_error,
+    send_request,
+)
+from ostraka.client import Client, Transaction
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+
+RESTORED_BYTES_PER_TRANSACTION = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
+PAIR_OVERHEAD_BYTES = 100  # Approximate size of a pair in a request, without its key and value.
+
+
+def create(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace create NAME --sharded`. Returns the exit code."""
+    parser = command_parser("keyspace create", "Create a sharded keyspace.")
+    parser.add_argument("name", help="lower-case letters, digits, '.', '_' and '-'")
+    parser.add_argument("--sharded", action="store_true", help="spread the keys over several consensus groups")
+    parser.add_argument(
+        "--groups",
+        type=integer(1, (1 << 32) - 1),
+        default=0,
+        metavar="N",
+        help="number of consensus groups that hold the keys; default: 2",
+    )
+    parser.add_argument(
+        "--split",
+        nargs="+",
+        action="extend",
+        default=[],
+        metavar="KEY",
+        help="keys at which new ranges begin, in ascending order; the groups get the ranges in turn",
+    )
+    options = parser.parse_args(arguments)
+    if not options.sharded:
+        print(
+            f"ostraka keyspace create: add --sharded: no other kind can be created\n{KEYSPACE_KINDS}", file=sys.stderr
+        )
+        return WRONG_USAGE
+    request = etcd.KeyspaceCreateRequest(
+        name=options.name, sharded=True, data_groups=options.groups, splits=map(os.fsencode, options.split)
+    )
+    lines = [f"keyspace {options.name} is created; use it with --keyspace {options.name}"]
+    return send_request(options, "/ostraka.v1.Keyspaces/Create", request, lambda reply: lines, _CREATED_TABLE)
+
+
+def delete(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace delete NAME --yes`. Returns the exit code."""
+    parser = command_parser(
+        "keyspace delete", "Delete a sharded keyspace with all its keys, and the permissions for it."
+    )
+    parser.add_argument("name")
+    parser.add_argument("--yes", action="store_true", help="delete it: the keys can't be restored without a backup")
+    options = parser.parse_args(arguments)
+    if not options.yes:
+        parser.error(
+            f"this deletes all keys of {options.name}; add --yes to do it, maybe after "
+            f"ostraka snapshot save FILE --keyspace {options.name}"
+        )
+    request = etcd.KeyspaceDeleteRequest(name=options.name)
+    lines = [f"keyspace {options.name} is deleted"]
+    table: Table = (("name",), lambda reply: [(options.name,)])
+    return send_request(options, "/ostraka.v1.Keyspaces/Delete", request, lambda reply: lines, table)
+
+
+def list_keyspaces(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace list`. Returns the exit code."""
+    options = command_parser("keyspace list", "List the sharded keyspaces.").parse_args(arguments)
+    options.output = options.output or "table"
+    return send_request(
+        options, "/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest(), lambda reply: [], _KEYSPACES_TABLE
+    )
+
+
+def status(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace status NAME`. Returns the exit code."""
+    parser = command_parser("keyspace status", "Show the groups of a sharded keyspace, and its key ranges.")
+    parser.add_argument("name")
+    options = parser.parse_args(arguments)
+    request = etcd.KeyspaceDescribeRequest(name=options.name)
+    return send_request(options, "/ostraka.v1.Keyspaces/Describe", request, _status_lines, _RANGES_TABLE)
+
+
+def split(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace split NAME KEY`. Returns the exit code."""
+    options = _range_parser("split", "Split the range that contains KEY in two.", "first key of the second range")
+    return _change(options.parse_args(arguments), "Split", "a range begins with {key} now")
+
+
+def merge(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace merge NAME KEY`. Returns the exit code."""
+    parser = _range_parser("merge", "Merge two neighbouring ranges of one group.", "first key of the second range")
+    return _change(parser.parse_args(arguments), "Merge", "no range begins with {key} any more")
+
+
+def move(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace move NAME KEY GROUP`. Returns the exit code."""
+    parser = _range_parser(
+        "move", "Move a range to another group. Clients can use it meanwhile.", "first key of the range"
+    )
+    parser.add_argument("group", type=integer(1), help="number of the group: see ostraka keyspace status")
+    options = parser.parse_args(arguments)
+    text = "the move has begun; ostraka keyspace status shows when it is done"
+    return _change(options, "Move", text, group=options.group)
+
+
+def restore(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace restore NAME FILE`. Returns the exit code."""
+    parser = command_parser(
+        "keyspace restore",
+        "Put all keys of a backup into a keyspace without keys. The backup may be one of a keyspace, of a cluster, or "
+        "of etcd. The keys get new revisions, and lose their leases.",
+    )
+    parser.add_argument("keyspace", metavar="NAME", help="an existing sharded keyspace")
+    parser.add_argument("file", type=Path, help="made by ostraka snapshot save, or etcdctl snapshot save")
+    options = parser.parse_args(arguments)
+    try:
+        file = open_backup(options.file)
+        revision = summary(file).revision
+        with open_client(options) as client:
+            _require_empty(client, options.keyspace)
+            _raise_revision(client, options.keyspace, next_revision(revision))
+            count = _put_all(client, options.keyspace, newest_pairs(file))
+    except OSError as error:
+        print(f"ostraka keyspace restore: {error}; nothing was written", file=sys.stderr)
+        return NOT_DONE
+    except OstrakaError as error:
+        return print_error(error)
+    print(f"{count} keys are restored to the keyspace {options.keyspace}")
+    return DONE
+
+
+def _require_empty(reader: Client | Transaction, name: str) -> None:
+    if reader.range(prefix="", limit=1).kvs:
+        raise Refused(f"the keyspace {name} has keys already: create a new one; nothing was written")
+
+
+def _raise_revision(client: Client, name: str, revision: int) -> None:
+    """Let the keyspace continue above the revisions of the saved one. Warn if the user or the cluster can't do that."""
+    try:
+        client.call("/ostraka.v1.Keyspaces/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=revision))
+    except Refused as error:
+        print(
+            f"warning: the keys may get lower revisions than clients have seen, so restart these clients: {error}",
+            file=sys.stderr,
+        )
+
+
+def _put_all(client: Client, name: str, pairs: Iterator[Any]) -> int:
+    """Put all pairs in several transactions. Returns their number. Raises OutcomeUnknown if only a part was written."""
+    count = 0
+    try:
+        for some in _batches(pairs):
+            with client.transaction() as t:
+                if not count:  # Of two restores at the same time, only one may begin.
+                    _require_empty(t, name)
+                for pair in some:
+                    t.put(pair.key, pair.value)
+            count += len(some)
+    except OstrakaError as error:
+        if not count:
+            raise
+        raise OutcomeUnknown(
+            f"{error}; {count} keys of the backup were written before, so restore it into a new keyspace"
+        ) from error
+    return count
+
+
+def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:
+    """Divide the pairs into batches, each for one request. A large pair has its own batch."""
+    batch: list[Any] = []
+    size = 0
+    for pair in pairs:
+        added = len(pair.key) + len(pair.value) + PAIR_OVERHEAD_BYTES
+        if batch and size + added > RESTORED_BYTES_PER_TRANSACTION:
+            yield batch
+            batch, size = [], 0
+        batch.append(pair)
+        size += added
+    if batch:
+        yield batch
+
+
+def _range_parser(name: str, description: str, key: str) -> argparse.ArgumentParser:
+    """The parser of a command that changes ranges. `key`: the help text of the argument KEY."""
+    parser = command_parser(f"keyspace {name}", description)
+    parser.add_argument("name")
+    parser.add_argument("key", help=key)
+    return parser
+
+
+def _change(options: argparse.Namespace, method: str, text: str, **fields: int) -> int:
+    """Call a method that changes ranges. `text`: the line to print, with a place for the key."""
+    path = f"/ostraka.v1.Keyspaces/{method}"
+    request = METHODS[path].request(name=options.name, key=os.fsencode(options.key), **fields)
+    return send_request(options, path, request, lambda reply: [text.format(key=options.key)], _REVISION_TABLE)
+
+
+def _status_lines(reply: Any) -> list[object]:
+    """A line for each group, followed by the lines of its ranges."""
+    lines: list[object] = [f"keyspace {reply.keyspace.name}, revision {reply.header.revision}"]
+    for group in reply.groups:
+        role = "ledger and data" if group.ledger else "data"
+        leader = f"leader {group.leader:x}" if group.leader else "no leader"
+        lines.append(f"group {group.id}: {role}, {leader}")
+        for each in reply.ranges:
+            if each.group == group.id:
+                moving = f", moving to group {each.moving_to}" if each.moving_to else ""
+                lines.append(("  from ", each.key or "the first key", " to ", each.range_end or "the last key", moving))
+    return lines
+
+
+def _range_rows(reply: Any) -> list[Sequence[object]]:
+    leaders = {group.id: group.leader for group in reply.groups}
+    return [
+        (each.key, each.range_end, each.group, f"{leaders[each.group]:x}" if leaders[each.group] else "none")
+        for each in reply.ranges
+    ]
+
+
+_CREATED_TABLE: Table = (
+    ("name", "data groups"),
+    lambda reply: [(reply.keyspace.name, reply.keyspace.data_groups)],
+)
+_KEYSPACES_TABLE: Table = (
+    ("name", "data groups"),
+    lambda reply: [(each.name, each.data_groups) for each in reply.keyspaces],
+)
+_REVISION_TABLE: Table = (("revision",), lambda reply: [(reply.header.revision,)])
+_RANGES_TABLE: Table = (("from", "to", "group", "leader"), _range_rows)

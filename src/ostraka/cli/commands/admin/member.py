@@ -1,0 +1,245 @@
+"""`ostraka members`, `member` and `move-leader`: show and change the membership and the leader of a cluster."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from ostraka.api import etcd
+from ostraka.cli.connection import open_client
+from ostraka.cli.printing import shell_word
+from ostraka.cli.request import (
+    DONE,
+    NOT_DONE,
+    Table,
+    command_parser,
+    print_error,
+    print_reply,
+    send_request,
+)
+from ostraka.database import error_messages
+from ostraka.errors import OstrakaError
+from ostraka.model.requests import KEY_BYTES
+from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER
+from ostraka.server.services.cluster.service import KEY
+from ostraka.text import printable
+from ostraka.transport.urls import listen_url
+
+MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITSELF.message)
+"""Errors of a PBFT member that mean: request the same change from another member, too."""
+
+
+def members(arguments: Sequence[str]) -> int:
+    """Run `ostraka members`. Returns the exit code."""
+    options = command_parser("members", "List the members of the cluster.").parse_args(arguments)
+    options.output = options.output or "table"
+    request = etcd.MemberListRequest(linearizable=True)
+    return send_request(options, "/etcdserverpb.Cluster/MemberList", request, lambda reply: [], _MEMBERS_TABLE)
+
+
+def add(arguments: Sequence[str]) -> int:
+    """Run `ostraka member add NAME --peer-urls URL,…`. Returns the exit code."""
+    parser = command_parser(
+        "member add",
+        "Add a member. It starts as a learner, without a vote, and becomes a voting member when it has caught up.",
+        ["--cert-key"],
+    )
+    parser.add_argument("name", help="name of the member, as in its flag --name")
+    _add_urls(parser)
+    parser.add_argument("--learner", action="store_true", help="keep it a learner until `ostraka member promote`")
+    parser.conflict_handler = "resolve"  # Here, the key of a client certificate is only `--cert-key`.
+    parser.add_argument_group("PBFT").add_argument(  # Only groups that are made now get the handler.
+        "--key", type=_public_key, help="its public key, from `ostraka keys add`; it stays a learner"
+    )
+    options = parser.parse_args(arguments)
+    request = etcd.MemberAddRequest(peerURLs=options.peer_urls, isLearner=options.learner)
+    metadata = ((KEY, options.key),) if options.key else ()
+
+    def lines(reply: Any) -> list[str]:
+        peers = [f"{each.name or options.name}={url}" for each in reply.members for url in each.peerURLs]
+        name, urls = shell_word(options.name), shell_word(",".join(options.peer_urls))
+        listened = shell_word(",".join(dict.fromkeys(map(listen_url, reply.member.peerURLs))))
+        pbft_flags = f"  --consensus pbft --node-key {shell_word(options.name + '.key')} --cluster-keys cluster.pub \\"
+        return [
+            f"member {reply.member.ID:x} is added; start it with an empty data directory and these flags:",
+            f"  --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {listened} \\",
+            *([pbft_flags] if options.key else []),
+            f"  --initial-cluster {shell_word(','.join(peers))} --initial-cluster-state existing",
+        ]
+
+    return _change(options, "/etcdserverpb.Cluster/MemberAdd", lambda endpoints: request, lines, metadata)
+
+
+def remove(arguments: Sequence[str]) -> int:
+    """Run `ostraka member remove MEMBER`. Returns the exit code."""
+    return _change_one(
+        arguments,
+        "remove",
+        "Remove a member permanently: it can't start again with its old data. A leader first transfers its leadership.",
+        lambda node, options: etcd.MemberRemoveRequest(ID=node),
+        "member {:x} is removed",
+    )
+
+
+def update(arguments: Sequence[str]) -> int:
+    """Run `ostraka member update MEMBER --peer-urls URL,…`. Returns the exit code."""
+    return _change_one(
+        arguments,
+        "update",
+        "Change the URLs by which other members reach a member.",
+        lambda node, options: etcd.MemberUpdateRequest(ID=node, peerURLs=options.peer_urls),
+        "member {:x} is updated",
+        _add_urls,
+    )
+
+
+def promote(arguments: Sequence[str]) -> int:
+    """Run `ostraka member promote MEMBER`. Returns the exit code."""
+    return _change_one(
+        arguments,
+        "promote",
+        "Turn a learner into a voting member. It must have caught up.",
+        lambda node, options: etcd.MemberPromoteRequest(ID=node),
+        "member {:x} is a voting member",
+    )
+
+
+def move_leader(arguments: Sequence[str]) -> int:
+    """Run `ostraka move-leader MEMBER`: find the leader among the endpoints, and send it the request."""
+    parser = command_parser("move-leader", "Transfer the leadership to another member, without an election timeout.")
+    parser.add_argument("member", help="its name, or its id from `ostraka members`")
+    options = parser.parse_args(arguments)
+    try:
+        node = find_member(options)
+        leader = find_leader(options)
+    except (OstrakaError, ValueError) as error:
+        print(printable(f"ostraka move-leader: {error}"), file=sys.stderr)
+        return NOT_DONE
+    options.endpoints = [leader]
+    request = etcd.MoveLeaderRequest(targetID=node)
+    lines = [f"member {node:x} leads"]
+    return send_request(options, "/etcdserverpb.Maintenance/MoveLeader", request, lambda reply: lines, _TERM_TABLE)
+
+
+def find_leader(options: argparse.Namespace) -> str:
+    """The endpoint of the leader. Raises ValueError if it is not among the given endpoints."""
+    for endpoint in options.endpoints:
+        try:
+            with open_client(options, [endpoint]) as client:
+                if client.status().leads:
+                    return str(endpoint)
+        except OstrakaError:
+            continue
+    raise ValueError(f"the leader is not among {', '.join(options.endpoints)}: give the endpoints of all members")
+
+
+def find_member(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> int:
+    """The id of the member that the command line names. `endpoints`: default: all. Raises ValueError, OstrakaError."""
+    wanted: str = options.member
+    with open_client(options, endpoints) as client:
+        found = client.members()
+    named = [each.id for each in found if each.name == wanted]
+    if len(named) > 1:
+        ids = ", ".join(f"{node:x}" for node in named)
+        raise ValueError(f"{len(named)} members have the name {wanted} ({ids}): give an id")
+    if named:
+        return named[0]
+    try:
+        node = int(wanted, 16)
+    except ValueError:
+        listed = ", ".join(f"{each.id:x} {each.name}".strip() for each in found)
+        raise ValueError(f"there is no member {wanted!r}; the members are {listed}") from None
+    if not 0 <= node < 1 << 64:
+        raise ValueError(f"{wanted} is not the id of a member: ids have at most 16 digits")
+    return node
+
+
+def _change_one(
+    arguments: Sequence[str],
+    name: str,
+    description: str,
+    request: Callable[[int, argparse.Namespace], Any],
+    result: str,
+    add_arguments: Callable[[argparse.ArgumentParser], None] = lambda parser: None,
+) -> int:
+    """Run a command that changes one existing member.
+
+    `request`: makes the request from the member's id and the options. `result`: the line to print, with the id.
+    """
+    parser = command_parser(f"member {name}", description)
+    parser.add_argument("member", help="its name, or its id from `ostraka members`")
+    add_arguments(parser)
+    options = parser.parse_args(arguments)
+    node = 0
+
+    def request_to(endpoints: Sequence[str]) -> Any:
+        nonlocal node
+        node = find_member(options, endpoints)
+        return request(node, options)
+
+    try:
+        path = f"/etcdserverpb.Cluster/Member{name.capitalize()}"
+        return _change(options, path, request_to, lambda reply: [result.format(node)])
+    except ValueError as error:
+        print(printable(f"ostraka member {name}: {error}"), file=sys.stderr)
+        return NOT_DONE
+
+
+def _change(
+    options: argparse.Namespace,
+    path: str,
+    request_to: Callable[[Sequence[str]], Any],
+    lines: Callable[[Any], list[str]],
+    metadata: Sequence[tuple[str, str]] = (),
+) -> int:
+    """Request a membership change; in a PBFT cluster from one member after another, until it is done.
+
+    `request_to` makes the request to an endpoint only from what that endpoint has reported. So a faulty member can't
+    influence the requests to others.
+    """
+    failure: OstrakaError | None = None
+    for endpoints in (options.endpoints, *([each] for each in options.endpoints)):
+        try:
+            request = request_to(endpoints)
+            with open_client(options, endpoints) as client:
+                reply = client.call(path, request, metadata=metadata)
+        except OstrakaError as error:
+            if failure is None and not any(text in str(error) for text in MORE_REQUESTS_NEEDED):
+                return print_error(error)
+            failure = error
+        else:
+            print_reply(options, reply, lines, _MEMBERS_TABLE)
+            return DONE
+    assert failure is not None, "there is an endpoint"
+    return print_error(failure)
+
+
+def _public_key(text: str) -> str:
+    if re.fullmatch(f"[0-9a-fA-F]{{{2 * KEY_BYTES}}}", text) is None:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not {2 * KEY_BYTES} hexadecimal digits: give the key after the name in cluster.pub"
+        )
+    return text
+
+
+def _add_urls(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--peer-urls",
+        required=True,
+        type=lambda text: [part.strip() for part in text.split(",") if part.strip()],
+        metavar="URL,…",
+        help="URLs by which other members reach it: http://host:port",
+    )
+
+
+_MEMBERS_TABLE: Table = (
+    ("id", "name", "peer URLs", "client URLs", "learner"),
+    lambda reply: [
+        (f"{each.ID:x}", each.name, ",".join(each.peerURLs), ",".join(each.clientURLs), each.isLearner)
+        for each in reply.members
+    ],
+)
+_TERM_TABLE: Table = (("term",), lambda reply: [(reply.header.raft_term,)])

@@ -1,0 +1,226 @@
+"""`ostraka recover`: continues a cluster that has lost its majority, from the data directories that survive."""
+
+from __future__ import annotations
+
+import argparse
+import filecmp
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from ostraka.backup.bucket_file import SUFFIX
+from ostraka.backup.surviving_bucket import SurvivingBuckets
+from ostraka.backup.surviving_keyspace import SurvivingKeyspace
+from ostraka.backup.survivors import Recovered, Survivor, read_survivor
+from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
+from ostraka.cli.printing import shell_word
+from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
+from ostraka.cli.serve.command import configure
+from ostraka.database.keyspaces import first_revision
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.files import WholeFile
+from ostraka.server.process.config import ServerConfig, parse_cluster
+from ostraka.server.process.restore import continue_cluster
+from ostraka.text import printable
+
+DESCRIPTION: Final = """\
+Continue a cluster that has lost its majority. Give the data directories of all surviving members. The new cluster
+gets the most advanced state. The directories are not changed. The members must be stopped.
+
+Without --data-dir, only report the recoverable state, and the possible losses. With it, create the data directory of
+the first member of a new cluster. Start that member, and add the others with `ostraka member add`.
+"""
+
+
+def recover(arguments: Sequence[str]) -> int:
+    """Run `ostraka recover DIRECTORY…`. Returns the exit code."""
+    options = _parser().parse_args([BOOLEANS.get(each, each) for each in arguments])
+    try:
+        survivors = [read_survivor(path) for path in options.directories]
+        recovered = Recovered(survivors)
+        print("\n".join(_report(recovered)))
+        left_out = (recovered.keyspaces or recovered.buckets.buckets) and options.save_keyspaces is None
+        if options.data_dir is not None and left_out and not options.without_keyspaces:
+            print(
+                "\nostraka recover: nothing was written, since the new cluster would lack the sharded keyspaces and "
+                "buckets: add --save-keyspaces DIRECTORY to save them as backups, or --without-keyspaces to continue "
+                "without them",
+                file=sys.stderr,
+            )
+            return NOT_DONE
+        if options.save_keyspaces is not None:
+            options.save_keyspaces.mkdir(parents=True, exist_ok=True)
+            _save_keyspaces(recovered, options.save_keyspaces)
+            _save_buckets(recovered, options.save_keyspaces)
+        if options.data_dir is None:
+            print("\nNo cluster was created. To create the first member of a new one, add --data-dir NEW_DIRECTORY.")
+            return DONE
+        config = _config(options, survivors[0], recovered)
+        may_lack = not recovered.has_all_commits
+        mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
+        bump = options.bump_revision
+        if bump is None and not (may_lack or mark_compacted):
+            bump = 0
+        continue_cluster(config, recovered, bump, mark_compacted)
+    except OstrakaError as error:
+        return print_error(error)
+    except OSError as error:
+        print(f"ostraka recover: {error}; no cluster was created", file=sys.stderr)
+        return NOT_DONE
+    print(f"\n{config.data_dir}: created; {new_revision(recovered.revision, bump)}")
+    others = [name for name in config.initial_cluster if name != config.name]
+    if others:
+        print(
+            f"Next: run this command for {', '.join(others)}, too, with the same directories. Then start all members."
+        )
+    else:
+        directory = shell_word(config.data_dir)
+        print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
+        print("Then add the other members with `ostraka member add`.")
+    print("Never start the members of the old cluster again.")
+    return DONE
+
+
+def _save_keyspaces(recovered: Recovered, directory: Path) -> None:
+    """Write a backup of each sharded keyspace, and print how to restore it. Raises StorageError, OSError."""
+    for each in recovered.keyspaces:
+        keyspace = SurvivingKeyspace(recovered.survivors, each, first_revision(recovered.table, each.name))
+        path = directory / f"{each.name}.db"
+        _write(path, keyspace.backup())
+        print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}, the same in all its groups")
+        if keyspace.has_gaps:
+            print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
+        elif not recovered.has_all_commits:
+            print("  Transactions after this revision may be missing.")
+        print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded")
+        print(f"                      ostraka keyspace restore {each.name} {shell_word(path)}")
+
+
+def _save_buckets(recovered: Recovered, directory: Path) -> None:
+    """Write a backup of each bucket, and print how to restore it. Raises StorageError, OSError."""
+    if not recovered.buckets.buckets:
+        return
+    found = SurvivingBuckets(recovered.survivors, recovered.buckets)
+    for each in recovered.buckets.buckets:
+        path = directory / f"{each.name}{SUFFIX}"
+        _write(path, found.backup(each))
+        print(f"\n{path}: the bucket {each.name}, merged from these members")
+        if found.may_lack_writes(each):
+            print(
+                f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {found.missing} members is missing or damaged, and "
+                f"writes were on {each.durable_write} disks when they were acknowledged (durable W)."
+            )
+        print(f"  In the new cluster: ostraka bucket restore {each.name} {shell_word(path)}")
+
+
+def _write(path: Path, content: Iterator[bytes]) -> None:
+    """Write a backup. An existing file must have the same content, as after the command for another member."""
+    with WholeFile(path) as new:
+        new.file.writelines(content)
+        new.file.flush()
+        if path.exists() and not filecmp.cmp(path, new.temporary, shallow=False):
+            raise StorageError(
+                f"{path} exists, and has other content: give another directory for --save-keyspaces; no cluster was "
+                "created"
+            )
+        new.finish()
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="ostraka recover", description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "directories", type=Path, nargs="+", metavar="DIRECTORY", help="the --data-dir of a member that survives"
+    )
+    parser.add_argument("--data-dir", help="the new directory; default: only report")
+    parser.add_argument("--wal-dir", help="a separate new directory for the log")
+    parser.add_argument("--name", help="name of the new member; default: that of the first DIRECTORY")
+    parser.add_argument("--initial-cluster", help="name=URL,… of all new members; default: only this member")
+    parser.add_argument("--initial-cluster-token", help="default: that of the old cluster")
+    parser.add_argument("--initial-advertise-peer-urls", help="default: those of the first DIRECTORY")
+    parser.add_argument("--consensus", help="raft or multipaxos; default: that of the old cluster")
+    parser.add_argument("--phase2-quorum", help="as for `ostraka serve`")
+    parser.add_argument(
+        "--bump-revision",
+        type=integer(0, 1 << 62),
+        metavar="N",
+        help="raise the revision by exactly N; default: above all that clients have seen if acknowledged writes may be "
+        "missing, or with --mark-compacted; otherwise 0",
+    )
+    parser.add_argument(
+        "--mark-compacted",
+        action=argparse.BooleanOptionalAction,
+        help="remove the history, so that watches fail and caches read the keys again; default: only if acknowledged "
+        "writes may be missing",
+    )
+    parser.add_argument(
+        "--without-keyspaces",
+        action="store_true",
+        help="leave out the sharded keyspaces and buckets without saving them",
+    )
+    parser.add_argument(
+        "--save-keyspaces",
+        type=Path,
+        metavar="DIR",
+        help="write a backup of each sharded keyspace and bucket to this directory, for the new cluster",
+    )
+    return parser
+
+
+def _config(options: argparse.Namespace, first: Survivor, recovered: Recovered) -> ServerConfig:
+    """The configuration of the new member. Its defaults are those of the first survivor. Raises ConfigurationError."""
+    name = options.name or first.birth.name
+    urls = options.initial_advertise_peer_urls
+    if urls is None and options.initial_cluster is not None:
+        urls = ",".join(parse_cluster("--initial-cluster", options.initial_cluster).get(name, ())) or None
+    given = {
+        "data-dir": options.data_dir,
+        "wal-dir": options.wal_dir,
+        "name": name,
+        "initial-cluster": options.initial_cluster,
+        "initial-cluster-token": options.initial_cluster_token or first.birth.token,
+        "initial-advertise-peer-urls": urls or ",".join(recovered.peer_urls(first)),
+        "consensus": options.consensus or first.birth.consensus.partition(":")[0],
+        "phase2-quorum": options.phase2_quorum,
+    }
+    return configure([f"--{flag}={text}" for flag, text in given.items() if text is not None], {})[0]
+
+
+def _report(recovered: Recovered) -> Iterator[str]:
+    """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
+    for each in recovered.survivors:
+        time = f"{each.last_write:%Y-%m-%d %H:%M:%S} UTC"
+        yield f"{each.path}: {printable(each.birth.name)}, log up to entry {each.last}, in files dated {time}"
+        yield from (f"  damaged: {damage}" for damage in each.log_damage)
+        if each.table_damage:
+            yield f"  damaged: {each.table_damage}"
+    counts = recovered.counts()
+    yield (
+        f"\nRecovered: all entries up to {recovered.last}; revision {recovered.revision}, {counts.keys} keys, "
+        f"{counts.leases} leases, {counts.sessions} sessions, {counts.users} users"
+    )
+    if recovered.keyspaces:
+        names = ", ".join(each.name for each in recovered.keyspaces)
+        yield f"NOT IN THE NEW CLUSTER: the keys of the sharded keyspaces {names}: save them with --save-keyspaces"
+    if recovered.buckets.buckets:
+        names = ", ".join(each.name for each in recovered.buckets.buckets)
+        yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: save them with --save-keyspaces"
+    if missing := recovered.missing_members():
+        yield printable(f"Missing members: {', '.join(missing.values())}")
+    if recovered.has_all_commits:
+        yield "No acknowledged write is missing: these members are a majority."
+        if missing:
+            yield "You need no new cluster: start them as before. Then remove each missing member, and add it again."
+        return
+    yield "\nACKNOWLEDGED WRITES MAY BE MISSING, and so may leases, sessions and users:"
+    for first, last in recovered.log.lost:
+        yield f"- Entries {first} to {last} are lost. The entries after them were executed without them."
+    if any(each.log_damage for each in recovered.survivors):
+        yield "- Damaged parts of a log may have had entries that no other log has."
+    if missing:
+        yield (
+            f"- The missing members could acknowledge writes after entry {recovered.last} without these survivors. "
+            "If another data directory exists, add it to this command."
+        )

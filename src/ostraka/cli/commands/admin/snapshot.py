@@ -1,0 +1,144 @@
+"""`ostraka snapshot`: saves, checks and restores backups in etcd's format."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
+from ostraka.backup.etcd_directory import require_whole_database
+from ostraka.backup.revisions import first_bump
+from ostraka.cli.connection import open_client
+from ostraka.cli.printing import FORMATS, print_as
+from ostraka.cli.request import (
+    DONE,
+    NOT_DONE,
+    Subcommand,
+    add_keyspace_option,
+    command_parser,
+    integer,
+    print_error,
+)
+from ostraka.cli.serve.command import configure
+from ostraka.consensus.engines import ENGINES
+from ostraka.errors import ConfigurationError, OstrakaError
+from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.restore import NOT_FOR_PBFT, restore_backup
+
+BOOLEANS: Final = {
+    "--mark-compacted=true": "--mark-compacted",
+    "--mark-compacted=false": "--no-mark-compacted",
+    "--skip-hash-check=true": "--skip-hash-check",
+}
+"""Flags in the notation of etcdutl, with the equivalent flags for argparse."""
+
+
+def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
+    """Run the command `path`, and report its errors. Returns the exit code."""
+    try:
+        return command(arguments)
+    except OstrakaError as error:
+        return print_error(error)
+    except OSError as error:
+        print(f"{path}: {error}; nothing was written", file=sys.stderr)
+        return NOT_DONE
+
+
+def save(arguments: Sequence[str]) -> int:
+    """Run `ostraka snapshot save FILE`. Returns the exit code."""
+    parser = command_parser(
+        "snapshot save",
+        "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one.",
+    )
+    parser.add_argument("file", type=Path)
+    add_keyspace_option(parser)
+    options = parser.parse_args(arguments)
+    with open_client(options) as client:
+        size = client.save_backup(options.file)
+    print_as(options.output, [f"{options.file}: {size} bytes saved"], ("file", "size"), [(options.file, size)], size)
+    return DONE
+
+
+def status(arguments: Sequence[str]) -> int:
+    """Run `ostraka snapshot status FILE`. Returns the exit code."""
+    parser = argparse.ArgumentParser(prog="ostraka snapshot status", description="Check a backup, and summarize it.")
+    parser.add_argument("file", type=Path)
+    parser.add_argument("-o", "--output", choices=FORMATS, default="table", help="output format; default: table")
+    _add_hash_option(parser)
+    options = parser.parse_args(arguments)
+    found = summary(open_backup(options.file, options.skip_hash_check))
+    row = (f"{found.hash:x}", found.revision, found.total_key, found.total_size)
+    print_as(options.output, [], ("hash", "revision", "keys", "size"), [row], msgspec.to_builtins(found))
+    return DONE
+
+
+def restore(arguments: Sequence[str]) -> int:
+    """Run `ostraka snapshot restore FILE`. Returns the exit code."""
+    default = ServerConfig()
+    parser = argparse.ArgumentParser(
+        prog="ostraka snapshot restore",
+        description="Create the data directory of a member of a new cluster from a backup of Ostraka or etcd. Run this "
+        "for each member, with the same file and the same --initial-cluster. Then start the members with these flags.",
+    )
+    parser.add_argument("file", type=Path)
+    parser.add_argument("--data-dir", help="the new directory; default: NAME.ostraka")
+    parser.add_argument("--wal-dir", help="a separate new directory for the log")
+    parser.add_argument("--name", default=default.name, help="name of this member; default: default")
+    parser.add_argument("--initial-cluster", help="name=URL,… of all members; default: only this member")
+    parser.add_argument("--initial-cluster-token", default=default.token, help="default: etcd-cluster")
+    parser.add_argument(
+        "--initial-advertise-peer-urls", help="peer URLs of this member; default: http://localhost:2380"
+    )
+    parser.add_argument("--consensus", default=default.consensus, help="raft or multipaxos; default: raft")
+    parser.add_argument("--phase2-quorum", help="as for `ostraka serve`")
+    parser.add_argument(
+        "--bump-revision",
+        type=integer(0, 1 << 62),
+        metavar="N",
+        help="raise the revision by exactly N; default: above all revisions that clients have seen",
+    )
+    parser.add_argument(
+        "--mark-compacted",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="remove the history, so that watches fail and caches read the keys again; default: true",
+    )
+    _add_hash_option(parser)
+    options = parser.parse_args([BOOLEANS.get(each, each) for each in arguments])
+    if options.consensus in ENGINES and ENGINES[options.consensus].signs:
+        raise ConfigurationError(NOT_FOR_PBFT)
+    names = ("data-dir", "wal-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
+    given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", "phase2-quorum")}
+    config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
+    file = open_backup(options.file, options.skip_hash_check)
+    if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, not a backup.
+        if options.file.resolve().parent.name == "snap":
+            require_whole_database(file)
+        else:
+            print(f"warning: if {options.file} is from a killed etcd, it lacks acknowledged writes", file=sys.stderr)
+    restored = restore_backup(config, file, options.bump_revision, options.mark_compacted)
+    print(
+        f"{config.data_dir}: {restored.keys} keys, {restored.leases} leases and {restored.users} users restored; "
+        + new_revision(restored.old_revision, options.bump_revision)
+    )
+    return DONE
+
+
+def new_revision(old: int, bump: int | None) -> str:
+    """The text that reports the revision of a new cluster. `bump`: see `backup.restore.fill`."""
+    if bump is None:
+        return f"revision {old} is now {old + first_bump(old)}, and rises further when the cluster starts"
+    return f"revision {old} is now {old + bump}"
+
+
+def _add_hash_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--skip-hash-check",
+        action="store_true",
+        help="accept a file without a hash, such as member/snap/db in the data directory of a stopped etcd",
+    )

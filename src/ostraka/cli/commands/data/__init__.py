@@ -1,0 +1,1 @@
+"""Commands that read and write data, and hold leases and locks."""

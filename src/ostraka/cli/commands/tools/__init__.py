@@ -1,0 +1,1 @@
+"""Commands that simulate, check, measure and explain clusters."""

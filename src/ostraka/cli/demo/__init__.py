@@ -1,0 +1,1 @@
+"""`ostraka demo`: a local cluster under load, whose leader is killed."""

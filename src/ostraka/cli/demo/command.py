@@ -1,0 +1,147 @@
+"""`ostraka demo`: runs a local cluster under load, kills its leader, and checks that no write is lost.
+
+On a terminal, the cluster then continues with a live table and a dashboard until Ctrl-C. Elsewhere, the demo ends after
+the check. It deletes all its files, unless --data-dir is given.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from rich.console import Console
+
+from ostraka.cli.demo.dashboard import DemoDashboard
+from ostraka.cli.demo.failover import FailoverDemo
+from ostraka.consensus.engines import ENGINES
+from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import SERVE
+from ostraka.harness.proxies import Proxied
+from ostraka.harness.recorded_member import RECORDED
+
+MAX_NODES: Final = 9
+SIGNAL_CHECK_INTERVAL: Final = 0.05  # Seconds.
+
+
+class Interrupted(Exception):
+    """A signal has interrupted the demo."""
+
+    def __init__(self, number: int) -> None:
+        super().__init__(signal.Signals(number).name)
+        self.number: Final = number
+
+
+class Interruption:
+    """Converts signals into an exception, which only `sleep` raises. So a signal never interrupts a clean-up."""
+
+    SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+    def __enter__(self) -> Interruption:
+        self.received = 0
+        self._before = {number: signal.signal(number, self._receive) for number in self.SIGNALS}
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for number, handler in self._before.items():
+            signal.signal(number, handler)
+
+    def _receive(self, number: int, frame: object) -> None:
+        self.received = number
+
+    def sleep(self, seconds: float) -> None:
+        """Sleep. Raises Interrupted if a signal was received."""
+        until = time.monotonic() + seconds
+        while not self.received and (left := until - time.monotonic()) > 0:
+            time.sleep(min(SIGNAL_CHECK_INTERVAL, left))
+        if self.received:
+            raise Interrupted(self.received)
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the demo. The exit code is 0 for success, 1 for a failure, and 128 + n if signal n has interrupted it."""
+    options = _parse(arguments)
+    console = Console(highlight=False)
+    live = sys.stdout.isatty() and not console.is_dumb_terminal
+    try:
+        with Interruption() as interruption, _directory(options.data_dir) as directory:
+            command = SERVE if options.record is None else RECORDED
+            cluster = Proxied(directory, options.nodes, options.consensus, (), command, interruption.sleep)
+            code = _demonstrate(cluster, console, live, options.record)
+        kept = f" The data are in {options.data_dir}." if options.data_dir else " Nothing is left behind."
+        console.print(f"Stopped.{kept}", markup=False, soft_wrap=True)
+        return code
+    except BrokenPipeError:
+        # The reader has closed the pipe: end without an error message.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 1
+    except (OstrakaError, OSError) as error:
+        print(f"ostraka demo: {error}", file=sys.stderr)
+        return 1
+
+
+def _parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="ostraka demo",
+        description="Run a local cluster under load, kill its leader, and check that no write is lost.",
+    )
+    parser.add_argument(
+        "--nodes", type=_count, default=0, metavar="N", help="number of members, from 1 to 9; default: 3, or 4 for pbft"
+    )
+    parser.add_argument("--consensus", choices=ENGINES, default="raft", help="consensus protocol; default: raft")
+    parser.add_argument(
+        "--data-dir", type=Path, metavar="DIR", help="keep data and logs in DIR; a later demo can continue with them"
+    )
+    parser.add_argument(
+        "--record",
+        metavar="FILE",
+        help="record messages, faults and calls: FILE.html is a page that shows them; see `ostraka simulate --trace`",
+    )
+    options = parser.parse_args(arguments)
+    # The minimum number of members that tolerates one failure.
+    options.nodes = options.nodes or (4 if ENGINES[options.consensus].signs else 3)
+    return options
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= MAX_NODES:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number from 1 to {MAX_NODES}")
+    return int(text)
+
+
+@contextlib.contextmanager
+def _directory(wanted: Path | None) -> Iterator[Path]:
+    """The given directory, or a temporary one, which is deleted at the end."""
+    if wanted is not None:
+        yield wanted
+        return
+    directory = Path(tempfile.mkdtemp(prefix="ostraka-demo-"))
+    try:
+        yield directory
+    finally:
+        shutil.rmtree(directory)
+
+
+def _demonstrate(cluster: Proxied, console: Console, live: bool, record: str | None) -> int:
+    """Start the cluster, run the demo, and stop the cluster. Returns the exit code."""
+    demo = FailoverDemo(cluster, console, record)
+    try:
+        with cluster, demo, DemoDashboard(demo.faults) if live else contextlib.nullcontext() as dashboard:
+            demo.start()
+            if dashboard is not None:
+                demo.say(f"Open the dashboard, where you can kill, pause and disconnect members: {dashboard.url}")
+            with demo.live_table() if live else contextlib.nullcontext():
+                demo.run()
+                if live:
+                    demo.continue_until_interrupted()
+    except Interrupted as interrupted:
+        return 0 if demo.completed else 128 + interrupted.number
+    return 0

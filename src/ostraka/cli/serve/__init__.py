@@ -1,0 +1,1 @@
+"""`ostraka serve`, with its flags and its configuration file."""

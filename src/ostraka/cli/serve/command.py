@@ -1,0 +1,338 @@
+"""`ostraka serve`: reads the settings, checks them, and runs one member of a cluster."""
+
+from __future__ import annotations
+
+import gc
+import os
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from ostraka import __version__
+from ostraka.cli.serve.auth_token import read_auth_token
+from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, UNSUPPORTED_GATES, usage
+from ostraka.cli.serve.settings import TRUE, Setting, duration, normal, number, read_settings
+from ostraka.consensus.engines import ENGINES
+from ostraka.errors import ConfigurationError
+from ostraka.model.engine import Settings
+from ostraka.model.ids import MILLISECOND, SECOND, Duration
+from ostraka.server.process import logs
+from ostraka.server.process.config import (
+    BackupSettings,
+    CorruptionChecks,
+    Retention,
+    ServerConfig,
+    check,
+    parse_cluster,
+    parse_urls,
+)
+from ostraka.server.process.version import BUILD_NAME, SERVER_VERSION
+from ostraka.transport.tls import TlsConfig, uses_tls
+from ostraka.transport.urls import reaches
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+    from ostraka.server.rpc.member import Member
+    from ostraka.transport.http2.server import Router
+
+HOUR = 3600 * SECOND
+PERCENT = 10_000  # One percent in millionths, the unit of `Settings.clock_drift`.
+LARGE_REQUEST_BYTES = 10 << 20  # Above it, etcd warns, too.
+LOG_LEVELS = {"debug": "debug", "info": "info", "warn": "warning", "error": "error", "panic": "error", "fatal": "error"}
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Serve until a signal stops the server.
+
+    The exit code is 0 after a signal or the removal of this member, 1 after a failure, and 2 for wrong settings.
+    """
+    warnings: list[str] = []
+    try:
+        settings, question = read_settings(arguments, os.environ, warnings)
+        if question:
+            print(usage() if question == "help" else _versions())
+            return 0
+        config = build(settings, warnings)
+        logs.start(config.log_level, config.log_format, config.log_outputs)
+    except ConfigurationError as error:
+        print(f"ostraka serve: {error}", file=sys.stderr)
+        return 2
+    gc.disable()  # Garbage collection would take a tenth of the start's CPU time. The server enables it afterwards.
+    from ostraka.server.process import server
+
+    return server.serve(config, warnings, _make_dashboard)
+
+
+def _versions() -> str:
+    """The text of `--version`. Scripts for etcd read the version of the API from the first line."""
+    return f"etcd Version: {SERVER_VERSION}\nOstraka Version: {__version__}, {BUILD_NAME} build"
+
+
+def _make_dashboard(member: Member, config: ServerConfig, router: Router) -> ASGIApp:
+    from ostraka.dashboard.application import make_dashboard  # Loaded with the first HTTP/1.1 connection.
+
+    return make_dashboard(member, config, router)
+
+
+def configure(arguments: Sequence[str], environment: Mapping[str, str]) -> tuple[ServerConfig, list[str]]:
+    """The configuration from these flags and environment variables, and the warnings. Raises ConfigurationError."""
+    warnings: list[str] = []
+    settings, _ = read_settings(arguments, environment, warnings)
+    return build(settings, warnings), warnings
+
+
+def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
+    """Turn settings into a checked configuration, and add to the warnings. Raises ConfigurationError."""
+    _check_support(settings, warnings)
+    text = {name: setting.text for name, setting in settings.items()}
+    _require_advertised_urls(text)
+    default = ServerConfig()
+    name = text.get("name") or default.name
+    peers = _urls(settings, "initial-advertise-peer-urls", default.initial_advertise_peer_urls)
+    state = _one_of(settings, "initial-cluster-state", ("new", "existing", "auto"), "new")
+    config = ServerConfig(
+        name=name,
+        data_dir=Path(text.get("data-dir") or f"{name}.ostraka"),
+        wal_dir=_path(settings, "wal-dir"),
+        listen_client_urls=_urls(settings, "listen-client-urls", default.listen_client_urls),
+        listen_client_http_urls=_optional_urls(settings, "listen-client-http-urls"),
+        advertise_client_urls=_urls(settings, "advertise-client-urls", default.advertise_client_urls),
+        listen_metrics_urls=_optional_urls(settings, "listen-metrics-urls"),
+        listen_keyspace_urls=_keyspace_urls(settings),
+        listen_peer_urls=_urls(settings, "listen-peer-urls", default.listen_peer_urls),
+        initial_advertise_peer_urls=peers,
+        initial_cluster=_initial_cluster(settings, {name: peers}),
+        existing=state == "existing",
+        discovers=state == "auto",
+        peer_tls_upgrade=text.get("peer-tls-upgrade") in TRUE,
+        strict_reconfig_check=text.get("strict-reconfig-check", "true") in TRUE,
+        token=text.get("initial-cluster-token", default.token),
+        consensus=_one_of(settings, "consensus", tuple(ENGINES), default.consensus),
+        node_key=_path(settings, "node-key"),
+        cluster_keys=_path(settings, "cluster-keys"),
+        client_tls=_tls(settings, ""),
+        peer_tls=_tls(settings, "peer-"),
+        settings=_engine_settings(settings),
+        max_request_bytes=_number(settings, "max-request-bytes", default.max_request_bytes),
+        max_txn_ops=_number(settings, "max-txn-ops", default.max_txn_ops),
+        jwt=read_auth_token(settings["auth-token"]) if text.get("auth-token") else None,
+        token_ttl=_number(settings, "auth-token-ttl", default.token_ttl // SECOND, minimum=1) * SECOND,
+        bcrypt_cost=_number(settings, "bcrypt-cost", default.bcrypt_cost),
+        max_learners=_number(
+            settings, "max-learners", _number(settings, "experimental-max-learners", default.max_learners)
+        ),
+        quota=max(0, _number(settings, "quota-backend-bytes", default.quota, minimum=-1)),
+        retention=_retention(settings, default.retention),
+        corruption_checks=_corruption_checks(settings),
+        backups=_backup_settings(settings, default.backups),
+        watch_progress_interval=_duration(
+            settings,
+            ("watch-progress-notify-interval", "experimental-watch-progress-notify-interval"),
+            default.watch_progress_interval,
+        ),
+        has_gateway=text.get("enable-grpc-gateway", "true") in TRUE,
+        cors=_list(settings, "cors"),
+        host_whitelist=_list(settings, "host-whitelist"),
+        extensive_metrics=_one_of(settings, "metrics", ("basic", "extensive"), "basic") == "extensive",
+        log_level=LOG_LEVELS[_one_of(settings, "log-level", tuple(LOG_LEVELS), "info")],
+        log_format=_one_of(settings, "log-format", logs.FORMATS, default.log_format),
+        log_outputs=_list(settings, "log-outputs") or default.log_outputs,
+    )
+    check(config)
+    _add_warnings(config, text, warnings)
+    return config
+
+
+def _require_advertised_urls(text: Mapping[str, str]) -> None:
+    if "listen-client-urls" in text and "advertise-client-urls" not in text:
+        raise ConfigurationError(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly: "
+            "give the URLs by which clients reach this member"
+        )
+
+
+def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[str]) -> None:
+    """Add a warning for each setting that is allowed, but probably a mistake."""
+    for prefix, urls in (("", config.grpc_and_http_urls), ("peer-", config.listen_peer_urls)):
+        if text.get(f"{prefix}auto-tls") in TRUE and text.get(f"{prefix}cert-file"):
+            warnings.append(f"--{prefix}auto-tls has no effect, because --{prefix}cert-file is given")
+        if prefix and not any(map(uses_tls, urls)) and (config.peer_tls.files or config.peer_tls.auto):
+            warnings.append(
+                "no URL of --listen-peer-urls begins with https://: other members connect to this one without TLS"
+            )
+        if any(map(uses_tls, urls)):
+            open_urls = [url for url in urls if url.startswith("http://")]
+            warnings += [f"{url} has no TLS, so it is open to callers without a certificate" for url in open_urls]
+    if len(config.initial_cluster) > 1:
+        warnings += [
+            f"other members call this one at {url}, but --listen-peer-urls is {','.join(config.listen_peer_urls)}: "
+            "unless a proxy forwards their connections, listen there"
+            for url in config.initial_advertise_peer_urls
+            if not any(reaches(url, each) for each in config.listen_peer_urls)
+        ]
+    if config.max_request_bytes > LARGE_REQUEST_BYTES:
+        warnings.append(
+            f"--max-request-bytes is {config.max_request_bytes}: requests above {LARGE_REQUEST_BYTES} bytes delay "
+            "heartbeats; if leaders change while such requests are written, raise --election-timeout"
+        )
+
+
+def _check_support(settings: Mapping[str, Setting], warnings: list[str]) -> None:
+    """Raise ConfigurationError for unsupported flags, and add a warning for ignored ones."""
+    for gate in sorted(_gates(settings)):
+        source = settings["feature-gates"].source
+        if gate in UNSUPPORTED_GATES:
+            raise ConfigurationError(
+                f"{source} asks for {UNSUPPORTED_GATES[gate]}, which is not implemented, so the server does not start; "
+                f"remove {gate} to run without it"
+            )
+        if gate not in GATES:
+            warnings.append(f"{gate} in {source} has no effect in this server and is ignored")
+    for name in sorted(settings):
+        text, source = settings[name]
+        default, feature = UNSUPPORTED.get(name) or (IGNORED.get(name), "")
+        if default is None or text == "" or normal(name, text) in [normal(name, each) for each in default.split("|")]:
+            continue
+        if feature:
+            raise ConfigurationError(
+                f"{source} asks for {feature}, which is not implemented, so the server does not start; "
+                "remove the setting to run without it"
+            )
+        note = f" ({IGNORED_NOTES[name]})" if name in IGNORED_NOTES else ""
+        warnings.append(f"{source} has no effect in this server and is ignored{note}")
+
+
+def _gates(settings: Mapping[str, Setting]) -> set[str]:
+    """The names that --feature-gates turns on."""
+    text = settings["feature-gates"].text if "feature-gates" in settings else ""
+    return set(re.findall(r"(\w+)=(?:true|t|1)\b", text, re.IGNORECASE))
+
+
+def _corruption_checks(settings: Mapping[str, Setting]) -> CorruptionChecks:
+    """The times at which members compare their states."""
+    gates = _gates(settings)
+    at_start, compacted = [
+        gate in gates or (flag in settings and settings[flag].text in TRUE) for gate, flag in GATES.items()
+    ]
+    names = ("corrupt-check-time", "compact-hash-check-time")
+    interval, pause = [
+        _duration(settings, (name, f"experimental-{name}"), default)
+        for name, default in zip(names, (0, 60 * SECOND), strict=True)
+    ]
+    return CorruptionChecks(at_start, interval, max(pause, SECOND) if compacted else 0)
+
+
+def _initial_cluster(
+    settings: Mapping[str, Setting], default: Mapping[str, tuple[str, ...]]
+) -> Mapping[str, tuple[str, ...]]:
+    """The initial members and their peer URLs. By default it is this member alone, as in etcd."""
+    setting = settings.get("initial-cluster")
+    return default if setting is None else parse_cluster(setting.source, setting.text)
+
+
+def _keyspace_urls(settings: Mapping[str, Setting]) -> Mapping[str, tuple[str, ...]]:
+    """The URLs of the keyspaces that have a port of their own, by the keyspace's name."""
+    setting = settings.get("listen-keyspace-urls")
+    return parse_cluster(setting.source, setting.text) if setting is not None and setting.text else {}
+
+
+def _engine_settings(settings: Mapping[str, Setting]) -> Settings:
+    default = Settings()
+    return msgspec.structs.replace(
+        default,
+        heartbeat=_number(settings, "heartbeat-interval", default.heartbeat // MILLISECOND) * MILLISECOND,
+        election_timeout=_number(settings, "election-timeout", default.election_timeout // MILLISECOND) * MILLISECOND,
+        compact_every=max(1, _number(settings, "snapshot-count", default.compact_every)),
+        priority=_number(settings, "leader-priority", 0),
+        phase2_quorum=_number(settings, "phase2-quorum", 0),
+        lease=_number(settings, "leader-lease", 0) * MILLISECOND,
+        clock_drift=_number(settings, "clock-drift", default.clock_drift // PERCENT) * PERCENT,
+    )
+
+
+def _retention(settings: Mapping[str, Setting], default: Retention) -> Retention:
+    """The history that automatic compaction keeps. A number without a unit means hours, or revisions."""
+    mode = _one_of(settings, "auto-compaction-mode", ("periodic", "revision"), "periodic")
+    setting = settings.get("auto-compaction-retention")
+    if setting is None or not setting.text:
+        return default
+    if mode == "revision":
+        return Retention(revisions=number(setting))
+    return Retention(age=int(setting.text) * HOUR if setting.text.isdecimal() else duration(setting))
+
+
+def _backup_settings(settings: Mapping[str, Setting], default: BackupSettings) -> BackupSettings:
+    return BackupSettings(
+        _path(settings, "backup-dir"),
+        _duration(settings, ("backup-interval",), default.interval),
+        _number(settings, "backup-keep", default.keep),
+    )
+
+
+def _tls(settings: Mapping[str, Setting], prefix: str) -> TlsConfig:
+    """The TLS settings of the clients' port (`prefix` is ""), or of the port for members (`peer-`)."""
+    text = {name: setting.text for name, setting in settings.items() if setting.text}
+    own = prefix or "client-"  # The prefix of flags whose names differ for the clients' port.
+    skip = "peer-skip-client-san-verification"
+    return TlsConfig(
+        is_peer=bool(prefix),
+        cert_file=_path(settings, f"{prefix}cert-file"),
+        key_file=_path(settings, f"{prefix}key-file"),
+        trusted_ca_file=_path(settings, f"{prefix}trusted-ca-file"),
+        client_cert_auth=text.get(f"{prefix}client-cert-auth") in TRUE,
+        crl_file=_path(settings, f"{own}crl-file"),
+        allowed_cns=_list(settings, f"{own}cert-allowed-cn"),
+        allowed_hostnames=_list(settings, f"{own}cert-allowed-hostname"),
+        client_cert_file=_path(settings, f"{prefix}client-cert-file"),
+        client_key_file=_path(settings, f"{prefix}client-key-file"),
+        skip_san_verification=(text.get(skip) or text.get(f"experimental-{skip}")) in TRUE,
+        auto=text.get(f"{prefix}auto-tls") in TRUE and f"{prefix}cert-file" not in text,  # As in etcd, files win.
+        validity_years=_number(settings, "self-signed-cert-validity", 1, minimum=1),
+        min_version=text.get("tls-min-version", "TLS1.2"),
+        max_version=text.get("tls-max-version", "TLS1.3"),
+        cipher_suites=_list(settings, "cipher-suites"),
+    )
+
+
+def _urls(settings: Mapping[str, Setting], name: str, default: tuple[str, ...]) -> tuple[str, ...]:
+    setting = settings.get(name)
+    return default if setting is None else parse_urls(setting.source, setting.text)
+
+
+def _optional_urls(settings: Mapping[str, Setting], name: str) -> tuple[str, ...]:
+    return _urls(settings, name, ()) if _list(settings, name) else ()
+
+
+def _list(settings: Mapping[str, Setting], name: str) -> tuple[str, ...]:
+    """The parts of a comma-separated list, without empty ones."""
+    text = settings[name].text if name in settings else ""
+    return tuple(part.strip() for part in text.split(",") if part.strip())
+
+
+def _path(settings: Mapping[str, Setting], name: str) -> Path | None:
+    setting = settings.get(name)
+    return Path(setting.text) if setting is not None and setting.text else None
+
+
+def _number(settings: Mapping[str, Setting], name: str, default: int, minimum: int = 0) -> int:
+    setting = settings.get(name)
+    return default if setting is None else number(setting, minimum)
+
+
+def _duration(settings: Mapping[str, Setting], names: Sequence[str], default: Duration) -> Duration:
+    """The duration under the first of these names that is set."""
+    return next((duration(settings[name]) for name in names if name in settings), default)
+
+
+def _one_of(settings: Mapping[str, Setting], name: str, choices: tuple[str, ...], default: str) -> str:
+    setting = settings.get(name)
+    if setting is None:
+        return default
+    if setting.text not in choices:
+        raise ConfigurationError(f'invalid value "{setting.text}" for {setting.source}: give {" or ".join(choices)}')
+    return setting.text

@@ -1,0 +1,163 @@
+"""Settings of `ostraka serve`, read from flags in Go's style, from environment variables and from a YAML file.
+
+Priority, highest first: flag, OSTRAKA_* variable, ETCD_* variable, file, default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from ostraka.cli.serve.flags import IGNORED, KINDS, Kind
+from ostraka.errors import ConfigurationError
+from ostraka.model.durations import parse_duration
+from ostraka.model.ids import Duration
+
+PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
+CLIENT_VARIABLES = tuple(f"OSTRAKA_{name}" for name in ("ENDPOINTS", "CACERT", "CERT", "KEY", "USER", "PASSWORD"))
+"""Variables for the commands that connect to a cluster. They are not settings of a server."""
+TEST_VARIABLES = "OSTRAKA_TEST_"  # The prefix of variables for tests.
+TRUE = ("1", "t", "T", "true", "TRUE", "True")
+FALSE = ("0", "f", "F", "false", "FALSE", "False")
+
+
+class Setting(NamedTuple):
+    """The text of a setting, and its source as error messages show it, such as `--name` or `ETCD_NAME`."""
+
+    text: str
+    source: str
+
+
+def read_settings(
+    arguments: Sequence[str], environment: Mapping[str, str], warnings: list[str]
+) -> tuple[dict[str, Setting], str]:
+    """All settings by the name of their flag, and the question (see `parse_flags`). Raises ConfigurationError."""
+    from_flags, question = parse_flags(arguments)
+    settings = {**_from_environment(environment, warnings), **from_flags}
+    in_file: dict[str, Setting] = {}
+    if (file := settings.get("config-file")) is not None and file.text and not question:
+        from ostraka.cli.serve.config_file import read_file
+
+        in_file = read_file(file.text)
+    for name, setting in (*in_file.items(), *settings.items()):
+        _check_kind(name, setting)
+    for name in sorted(in_file.keys() & settings.keys() - from_flags.keys()):
+        (text, variable), (other, key) = settings[name], in_file[name]
+        if normal(name, text) != normal(name, other):
+            warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
+    return {**in_file, **settings}, question
+
+
+def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], str]:
+    """The flags of a command line, in Go's syntax: `-name x` or `--name=x`, and for booleans only `--name=true`.
+
+    Returns the flags by name, and the question that replaces the start: "help", "version", or "" for none.
+    """
+    settings: dict[str, Setting] = {}
+    rest = list(reversed(arguments))
+    while rest:
+        argument = rest.pop()
+        if argument in ("-h", "--h", "-help", "--help"):
+            return settings, "help"
+        if argument in ("-version", "--version"):
+            return settings, "version"
+        if not argument.startswith("-") or argument == "-" or argument == "--":
+            hint = " (a boolean takes its value after '=')" if argument in TRUE + FALSE else ""
+            raise ConfigurationError(f"{argument!r} is not a valid flag{hint}; see ostraka serve --help")
+        name, equals, value = argument.removeprefix("-").removeprefix("-").partition("=")
+        flag = f"--{name}"
+        if name not in KINDS:
+            raise ConfigurationError(f"flag provided but not defined: {flag}{suggestion(name)}")
+        if not equals and KINDS[name] is Kind.BOOLEAN:
+            value = "true"
+        elif not equals:
+            if not rest:
+                raise ConfigurationError(f"flag needs an argument: {flag}")
+            value = rest.pop()
+        settings[name] = Setting(value, flag)
+    return settings, ""
+
+
+def suggestion(name: str, prefix: str = "--") -> str:
+    """The end of an error message about an unknown name: similar names, or where to find all names."""
+    import difflib  # Loaded only for errors, so that a member does not keep it in memory.
+
+    near = difflib.get_close_matches(name, KINDS, n=3, cutoff=0.6)
+    return f"; did you mean {' or '.join(prefix + other for other in near)}?" if near else "; see ostraka serve --help"
+
+
+def _from_environment(environment: Mapping[str, str], warnings: list[str]) -> dict[str, Setting]:
+    settings: dict[str, Setting] = {}
+    for prefix in PREFIXES:
+        for variable in sorted(environment):
+            if not variable.startswith(prefix) or variable.startswith(TEST_VARIABLES) or variable in CLIENT_VARIABLES:
+                continue
+            name = variable.removeprefix(prefix).lower().replace("_", "-")
+            if name in KINDS:
+                text = environment[variable]
+                if name not in IGNORED and (error := quotes_error(variable, text)):
+                    raise ConfigurationError(error)
+                if text and name == "data-dir" and name in settings and settings[name].text != text:
+                    other, source = settings[name]  # Otherwise, data would silently go to another volume.
+                    warnings.append(f"{variable} is {text!r}, and overrides {source}, which is {other!r}")
+                if text:
+                    settings[name] = Setting(text, variable)
+            else:
+                warnings.append(f"unrecognized environment variable {variable}: it is ignored{suggestion(name, '')}")
+    return settings
+
+
+def quotes_error(variable: str, text: str) -> str:
+    """The error message for an environment variable whose value is in quotes; "" if it is not."""
+    if len(text) < 2 or text[0] != text[-1] or text[0] not in "\"'":
+        return ""
+    return f"{variable} is {text}: remove the quotes (`docker --env-file` takes them as part of the value)"
+
+
+def _check_kind(name: str, setting: Setting) -> None:
+    if KINDS[name] is Kind.BOOLEAN and setting.text not in TRUE + FALSE:
+        raise ConfigurationError(f'invalid boolean value "{setting.text}" for {setting.source}: give true or false')
+
+
+def normal(name: str, text: str) -> str | int:
+    """The value of a flag in a form in which equal values are equal: `1m` and `60s` are the same."""
+    match KINDS[name]:
+        case Kind.BOOLEAN:
+            return text in TRUE
+        case Kind.NUMBER:
+            with suppress(ValueError):
+                return int(text, 0)
+        case Kind.DURATION:
+            with suppress(ConfigurationError):
+                return duration(Setting(text, name))
+    return text
+
+
+def number(setting: Setting, minimum: int = 0) -> int:
+    """The setting as a whole number. Raises ConfigurationError."""
+    try:
+        value = int(setting.text, 0)
+    except ValueError:
+        value = minimum - 1
+    if value < minimum:
+        raise ConfigurationError(f'invalid value "{setting.text}" for {setting.source}: give a whole number')
+    return value
+
+
+def duration(setting: Setting) -> Duration:
+    """The setting as a duration in Go's notation, such as `1h5m`, `1.5s` or `100ms`. Raises ConfigurationError."""
+    try:
+        return parse_duration(setting.text)
+    except ValueError as error:
+        raise ConfigurationError(f'invalid duration "{setting.text}" for {setting.source}: {error}') from None
+
+
+def duration_argument(text: str) -> Duration:
+    """Parse the argument of an option that takes a duration."""
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        from argparse import ArgumentTypeError  # Loaded only for errors, like `difflib`.
+
+        raise ArgumentTypeError(f"{text!r} is not a duration: {error}") from None

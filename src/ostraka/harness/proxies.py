@@ -1,0 +1,214 @@
+"""A cluster of real processes whose members are connected through proxies, which can cut and slow down links.
+
+The proxies run in a thread of this process, and need no root. On a cut link, they hold the data back, as a network that
+loses all packets: the members are not notified.
+
+Each proxy listens at the peer address of its member. The member itself listens on another port, which may change with
+each start of the cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+
+from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, Node, PortTaken, free_ports
+from ostraka.model.ids import NodeId
+from ostraka.server.process.identity import member_id
+from ostraka.transport import wire
+from ostraka.transport.tcp import FRAME_HEADER
+
+SLOW_DELAY = 0.05
+"""Seconds by which a proxy delays the bytes of a slow node."""
+CHECK_INTERVAL = 0.02  # Seconds between checks of a cut link.
+
+Link = tuple[Node, Node]
+"""One direction between two nodes: (sender, receiver)."""
+
+
+OnFrames = Callable[[str, str, list[bytes]], Callable[[], None]]
+"""Called with the names of sender and receiver, and the frames. Its result is called when they are delivered."""
+
+
+async def read_hello(reader: asyncio.StreamReader) -> bytes:
+    """Read the next frame of a handshake, with its length. Raises IncompleteReadError."""
+    length = await reader.readexactly(wire.LENGTH_BYTES)
+    return length + await reader.readexactly(int.from_bytes(length, "big"))
+
+
+def take_frames(received: bytearray) -> list[bytes]:
+    """Remove the complete frames from these bytes of a connection after its handshake, and return them."""
+    frames, place = [], 0
+    while (begin := place + FRAME_HEADER.size) <= len(received):
+        end = begin + FRAME_HEADER.unpack_from(received, place)[0]
+        if end > len(received):
+            break
+        frames.append(bytes(received[begin:end]))
+        place = end
+    del received[:place]
+    return frames
+
+
+class Proxied(Cluster):
+    """A cluster on the loopback interface. The members reach one another through proxies."""
+
+    def __init__(
+        self,
+        directory: Path,
+        size: int,
+        consensus: str,
+        flags: Sequence[str] = (),
+        command: Sequence[str] = SERVE,
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        """Raises ClusterFailed, PortTaken: see `Cluster`."""
+        self.passed_bytes = 0
+        """The number of bytes that the members have received from one another."""
+        self._cut: set[tuple[str, str]] = set()
+        self.on_data: OnFrames | None = None
+        self._slow: set[str] = set()
+        self._servers: dict[str, asyncio.Server] = {}
+        self._ports: dict[str, int] = {}  # The port on which each member itself listens for peers.
+        self.ids: dict[NodeId, str] = {}  # The name of each member, by its id.
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, name="ostraka-proxies", daemon=True)
+        self._thread.start()
+        try:
+            super().__init__(directory, size, consensus=consensus, flags=flags, command=command, sleep=sleep)
+        except BaseException:
+            self._end_thread()
+            raise
+
+    def _create_nodes(self, addresses: Sequence[Address]) -> None:
+        super()._create_nodes(addresses)
+        self._ports = dict(zip([node.name for node in self.nodes], free_ports(len(self.nodes)), strict=True))
+        self.ids = {member_id([node.peer_url], "loopback"): node.name for node in self.nodes}
+        asyncio.run_coroutine_threadsafe(self._listen_for_all(), self._loop).result()
+
+    def cut(self, links: Iterable[Link]) -> None:
+        """Cut these links: the proxies hold the bytes back, and the nodes are not notified."""
+        self._cut.update((one.name, other.name) for one, other in links)
+
+    @property
+    def cut_links(self) -> set[tuple[str, str]]:
+        """The links that are cut now, each as the names of sender and receiver."""
+        return set(self._cut)
+
+    def mend(self) -> None:
+        """Restore all links. The proxies then deliver the bytes that they have held back."""
+        self._cut.clear()
+        self._slow.clear()
+
+    def slow_down(self, node: Node) -> None:
+        """Delay all bytes that this node sends to the others."""
+        self._slow.add(node.name)
+
+    def partition(self, *groups: Sequence[Node]) -> None:
+        """Cut the links between these groups of members. All members that are not named form one more group.
+
+        Clients still reach every member. `mend` ends the partition, and so does the next one.
+        """
+        rest = [node for node in self.nodes if all(node not in group for group in groups)]
+        parts = [*groups, rest]
+        cut = {(one.name, other.name) for part in parts for one in part for other in self.nodes if other not in part}
+        self._cut &= cut  # Links that stay cut deliver nothing in between.
+        self._cut |= cut
+        self._slow.clear()
+
+    def close(self) -> None:
+        """Stop the nodes and the proxies."""
+        self.stop()
+        self._end_thread()
+
+    def _end_thread(self) -> None:
+        if not self._loop.is_closed():
+            asyncio.run_coroutine_threadsafe(self._end(), self._loop).result()
+            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._thread.join()
+            self._loop.close()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def _end(self) -> None:
+        await self._close_all()
+        await asyncio.sleep(0.05)  # Connections are closed a little later.
+
+    async def _close_all(self) -> None:
+        """Close all proxies and their connections."""
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.sleep(0)  # A task that is cancelled before it begins would not close its connection.
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        # The servers come last, because `Server.close` would leak connections that were accepted just before.
+        for server in self._servers.values():
+            server.close()
+
+    def node_flags(self, node: Node) -> list[str]:
+        flags = super().node_flags(node)
+        flags[flags.index("--listen-peer-urls") + 1] = f"http://{HOST}:{self._ports[node.name]}"
+        return flags
+
+    async def _listen_for_all(self) -> None:
+        """Close the earlier proxies, and start one for each node."""
+        await self._close_all()
+        for node in self.nodes:
+            self._servers[node.name] = await self._listen(node)
+
+    async def _listen(self, node: Node) -> asyncio.Server:
+        """Start the proxy of a node. Raises PortTaken."""
+
+        async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            expected = (OSError, asyncio.IncompleteReadError, asyncio.CancelledError)  # The last one comes from `_end`.
+            with contextlib.suppress(*expected), contextlib.closing(writer):
+                hello = await read_hello(reader)
+                sender = self.ids.get(wire.decode_hello(hello[wire.LENGTH_BYTES :]).member, "")
+                await self._until_open((sender, node.name))
+                inward, outward = await asyncio.open_connection(HOST, self._ports[node.name])
+                with contextlib.closing(outward):
+                    outward.write(hello)
+                    answer = await read_hello(inward)
+                    await self._until_open((node.name, sender))
+                    writer.write(answer)
+                    confirmation = await read_hello(reader)
+                    await self._until_open((sender, node.name))
+                    outward.write(confirmation)
+                    there = self._forward(reader, outward, (sender, node.name))
+                    back = self._forward(inward, writer, (node.name, sender))
+                    both = [asyncio.ensure_future(there), asyncio.ensure_future(back)]
+                    await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
+                    for task in both:
+                        task.cancel()
+
+        try:
+            return await asyncio.start_server(connected, HOST, node.address.peer)
+        except OSError as error:
+            where = f"{HOST}:{node.address.peer}"
+            raise PortTaken(f"{where} is in use: stop the process there, or give another directory") from error
+
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, link: tuple[str, str]) -> None:
+        received = bytearray()  # The beginning of a frame.
+        with contextlib.suppress(OSError):
+            while data := await reader.read(1 << 16):
+                delivered = None
+                received += data
+                frames = take_frames(received)
+                if self.on_data is not None:
+                    delivered = self.on_data(*link, frames)
+                await self._until_open(link)
+                if link[0] in self._slow:
+                    await asyncio.sleep(SLOW_DELAY)
+                self.passed_bytes += len(data)
+                writer.write(data)
+                await writer.drain()
+                if delivered is not None:
+                    delivered()
+
+    async def _until_open(self, link: tuple[str, str]) -> None:
+        while link in self._cut:
+            await asyncio.sleep(CHECK_INTERVAL)

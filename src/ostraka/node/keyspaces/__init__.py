@@ -1,0 +1,1 @@
+"""Sharded keyspaces and buckets on one node."""

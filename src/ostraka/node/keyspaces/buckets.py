@@ -1,0 +1,389 @@
+"""Buckets on one node: the driver of their replica, and the ring that follows the cluster's members.
+
+The default group has the buckets' settings and the ring. The replica runs from the creation of the first bucket on. It
+shares the log, its syncs, the store and the connections with the groups. It needs no leader and no quorum of voters, so
+a member that is cut off continues with the settings that it knew last.
+
+The ring has all voters, except those that have left it. The default group's leader adds new ones. A member that leaves
+first hands over its data: see `Buckets.removal_refusal`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from ostraka.buckets.causality import Actor
+from ostraka.buckets.messages import AnyMessage
+from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
+from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
+from ostraka.buckets.ring_changes import completed, followed, leave
+from ostraka.database.buckets import size_error
+from ostraka.database.commands import (
+    VERSION_11,
+    VERSION_12,
+    ChangeRing,
+    CreateBucket,
+    DeleteBucket,
+    KnownBuckets,
+    ListBuckets,
+    ReadStatus,
+    SetSessionKey,
+    encode,
+)
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, Refused, StorageError
+from ostraka.model import effects, events
+from ostraka.model.buckets import Bucket, Ring
+from ostraka.model.effects import Effect, Record
+from ostraka.model.events import Event
+from ostraka.model.ids import BUCKETS, SECOND, Duration, Index, Instant, NodeId, Token
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Request
+from ostraka.node.driver import Driver
+from ostraka.node.rejections import stopped_error
+from ostraka.node.snapshots.state_location import Descriptor, record_decoder
+
+if TYPE_CHECKING:
+    from ostraka.buckets.replica import BucketStatus
+    from ostraka.node.group import Group
+    from ostraka.node.host import Host
+
+MAX_PENDING_REQUESTS = 10_000
+"""Maximum number of clients' requests that one member coordinates at a time. More are refused as Overloaded."""
+SESSION_KEY_BYTES: Final = 32
+MAINTENANCE_INTERVAL: Final[Duration] = SECOND
+"""The time between two checks of the ring."""
+TABLE_CACHE_BYTES: Final = 32 << 20  # Maximum size of the cached rows.
+
+Answered = Callable[[BucketReply | None, OstrakaError | None], None]
+"""Called once, with the reply, or with an error that says whether the request was executed."""
+Withdraw = Callable[[], None]
+"""Cancels a request, unless it has begun."""
+
+
+_ACTOR: Final = b"\x00actor"
+"""Key of the table's row with the actor. Keys that begin with a zero byte belong to the node."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(AnyMessage).decode
+
+
+class BucketDriver(Driver):
+    """The driver of this node's bucket replica."""
+
+    def __init__(self, host: Host, wall_clock: Callable[[], int]) -> None:
+        """Restore the replica from the table and the log. Raises NewerFormat."""
+        from ostraka.buckets.replica import BucketReplica  # Imported here to save memory if there are no buckets.
+
+        table = host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES)
+        super().__init__(BUCKETS, table, can_recover_log=True)
+        self._host: Final = host
+        decode = record_decoder(BUCKET_RECORDS)
+        records: list[Any] = list(host.log.take_records(BUCKETS, decode))
+        kept = [decode(each) for each in host.log.hard_state_of(BUCKETS).records]
+        self._actor: Final = self._choose_actor(kept, records)
+        self.table.put(_ACTOR, _encode(self._actor))
+        rows = [each for each in records if not isinstance(each, OwnActor)]
+        member, now = host.identity.member, host.clock.now()
+        self.replica: Final = BucketReplica(member, self._actor, host.dice, self.table, rows, now)
+        self.deadline = self.replica.deadline
+        self._wall_clock: Final = wall_clock
+        self._token: Token = 0
+        self._knows_loss = False  # True once the replica knows that the disk is an older copy.
+        self._answers: dict[Token, Answered] = {}
+        self._later_effects: list[Effect] = []  # Effects of the last turn that are still to be carried out.
+
+    def _choose_actor(self, kept: Sequence[Record], records: Sequence[Record]) -> Actor:
+        """The actor under which this member writes from now on.
+
+        It is the id of the data directory until the log or the table is damaged. Then the numbers of the last writes
+        may be lost, so a new actor begins.
+        """
+        host = self._host
+        named = [each.actor for each in (*records, *kept) if isinstance(each, OwnActor)]
+        self.is_first_start = not named and not records
+        has_all = self.table.get(_ACTOR) is not None or any(each.mark() == 1 for each in records)
+        if not self.is_first_start and (host.log.hard_state_of(BUCKETS).log_damage or not has_all):
+            return host.dice.getrandbits(62) | 1 << 62
+        return named[-1] if named else host.identity.disk
+
+    def ask(self, request: BucketRequest | Announce, answered: Answered) -> Withdraw | None:
+        """Coordinate a client's request. Returns None if it is refused at once."""
+        failed = self._host.failed
+        if failed is not None:
+            self._host.clock.call_soon(partial(answered, None, stopped_error(failed)))
+        elif len(self._answers) >= MAX_PENDING_REQUESTS:
+            reason = f"this member coordinates {MAX_PENDING_REQUESTS} requests for buckets already; nothing was done"
+            self._host.clock.call_soon(partial(answered, None, Overloaded(f"{reason}; try again later")))
+        else:
+            self._token += 1
+            self._answers[self._token] = answered
+            event = Ask(self._token, request, self._wall_clock())
+            self.add_event(event)
+            return partial(self._withdraw, event)
+        return None
+
+    def _withdraw(self, event: Ask) -> None:
+        """After a pause, a change arrives together with its cancellation. It would undo the client's later ones."""
+        if event.token in self._answers and event in self.inbox:
+            self.inbox.remove(event)
+            self._answers.pop(event.token)(None, NotExecuted("the request was cancelled; nothing was done"))
+
+    def add_event(self, event: Event) -> None:
+        self.inbox.append(event)
+        self._host.turns.schedule(self)
+
+    def received(self, sender: NodeId, message: msgspec.Raw) -> None:
+        self.add_event(events.Receive(sender, _decode(message)))
+
+    def step(self, now: Instant) -> None:
+        self.finish_turn()
+        arrived: list[Event] = self.inbox
+        self.inbox = []
+        if self.deadline is not None and self.deadline <= now:
+            arrived.append(events.Wake())
+        if self._host.log.own.was_told and not self._knows_loss:
+            self._knows_loss = True
+            arrived.insert(0 if self.replica.buckets else len(arrived), DataLost())  # After the first `Configure`.
+        wanted = self.replica.step(arrived, now)
+        self.deadline = self.replica.deadline
+        for effect in wanted:
+            match effect:
+                case effects.Save():
+                    self._host.log.save(self, effect)
+                    self.unflushed_bytes += sum(map(_size, effect.records))
+                case effects.Send():
+                    self._host.log.send(self, effect)
+                case _:
+                    self._later_effects.append(effect)
+        self._host.flusher.commit_later(self)
+
+    def finish_turn(self) -> None:
+        rest, self._later_effects = self._later_effects, []
+        for effect in rest:
+            match effect:
+                case Answer(token, reply):
+                    answered = self._answers.pop(token)
+                    answered(*((None, reply) if isinstance(reply, OstrakaError) else (reply, None)))
+                case effects.Discarded():
+                    self._host.metrics.messages_discarded += 1
+                case _:
+                    raise AssertionError(f"not an effect of a bucket replica: {effect}")
+
+    def end(self, failure: StorageError) -> None:
+        self.unsent.clear()
+        self._later_effects.clear()
+        answers, self._answers = self._answers, {}
+        for token in sorted(answers):
+            answers[token](None, OutcomeUnknown(f"this node ended before the outcome was known: {failure}"))
+
+    def hard_state(self) -> tuple[Record, ...]:
+        return (OwnActor(self._actor),)
+
+    def is_recovering_log(self) -> bool:
+        return False  # If the log is damaged, the other replicas repair this one, which continues to serve.
+
+    def log_records(self, max_size: int | None) -> None:
+        return None  # Each flush of the table releases all records.
+
+    @property
+    def applied(self) -> Index:
+        return self.replica.written
+
+    def commit_table(self) -> None:
+        self.table.commit()
+
+    def on_flushed(self, index: Index) -> None:
+        self.flushed = index
+        self._host.log.wal.release(self.id, index + 1)
+
+
+class Buckets:
+    """All buckets on one node."""
+
+    def __init__(
+        self,
+        host: Host,
+        group: Group,
+        wall_clock: Callable[[], int],
+        make_session_key: Callable[[], bytes] | None = None,
+    ) -> None:
+        """Open the replica if there are buckets. Call this before `host.start`.
+
+        `group`: the default group. `wall_clock`: returns the time of day in nanoseconds since 1970. `make_session_key`:
+        returns a new secret; None: sessions are not signed. Raises NewerFormat.
+        """
+        self.driver: BucketDriver | None = None  # None: there has been no bucket yet.
+        self._host: Final = host
+        self._group: Final = group
+        self._wall_clock: Final = wall_clock
+        self._configured: Configure | None = None  # The last state that the replica got.
+        self._is_changing = False  # True while a proposed change of the ring has no answer.
+        self._by_name: dict[str, Bucket] = {}
+        self._make_session_key: Final = make_session_key
+        self.session_key: bytes = self.known().session_key  # All members sign sessions with it; b"": none yet.
+        if self.known().ring is not None:
+            self._open()
+        group.notice_observers.append(self._applied)
+        group.on_installed.append(self._follow_default_group)
+        if not group.certified:
+            host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
+
+    def known(self) -> KnownBuckets:
+        """The buckets and the ring in this node's state of the default group."""
+        found: KnownBuckets = self._group.query(ListBuckets())
+        return found
+
+    def get(self, name: str) -> Bucket | None:
+        """The bucket of this name; None if this node does not know it, or is still opening it."""
+        return self._by_name.get(name)
+
+    def ask(self, request: BucketRequest, answered: Answered) -> Withdraw | None:
+        """Coordinate a client's request for an existing bucket."""
+        assert self.driver is not None, "`get` returns a bucket only after the replica has been opened"
+        return self.driver.ask(request, answered)
+
+    def announce_deletion(self, before: Sequence[Bucket], then: Callable[[], None]) -> None:
+        """Call `then` once all members that can be reached know which of these buckets have been deleted."""
+        present = {each.number for each in self.known().buckets}
+        deleted = [each for each in before if each.number not in present]
+        if self.driver is None or not deleted:
+            then()
+        else:
+            self.driver.ask(Announce(deleted[0].number), lambda reply, error: self.announce_deletion(deleted[1:], then))
+
+    def owners_of(self, bucket: Bucket) -> int:
+        """The number of members that store each key: N, or all members of the ring if there are fewer."""
+        ring = self.known().ring
+        sizes = () if ring is None else (len(ring.members), len(ring.before))
+        return min(bucket.replicas, max(sizes, default=bucket.replicas))
+
+    def backup_quorum(self, bucket: Bucket) -> int:
+        """The number of owners that always have all acknowledged writes together: durable W owners have each write."""
+        return max(1, self.owners_of(bucket) - bucket.durable_write + 1)
+
+    def status(self) -> BucketStatus | None:
+        """The status of the replica; None: there has been no bucket yet."""
+        return None if self.driver is None else self.driver.replica.status()
+
+    def has_seen(self, session: Session) -> bool:
+        """True if this member has all writes of a session. This proves that the writes of an unsigned session exist."""
+        return self.driver is not None and self.driver.replica.has_seen(session)
+
+    def live_size(self) -> int:
+        """Approximate size in bytes of the files with the buckets' data."""
+        return 0 if self.driver is None else self._host.store.live_size(Descriptor().prefix(BUCKETS))
+
+    # Opening and settings.
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        changed = any(
+            isinstance(each, CreateBucket | DeleteBucket | ChangeRing | SetSessionKey) for each in outcome.notices
+        )
+        if changed or outcome.members_changed:
+            self._host.clock.call_soon(self._follow_default_group)
+
+    def _follow_default_group(self) -> None:
+        """Pass the buckets, the ring and the members to the replica. Open it if this is the first bucket."""
+        if self._host.stopped:
+            return
+        known = self.known()
+        self.session_key = known.session_key
+        if known.ring is None:
+            return
+        if self.driver is None:
+            # The log may have records of the buckets only if the table has the ring.
+            self._host.attempt(partial(self._host.flusher.flush, self._open))
+        else:
+            self._configure(self.driver)
+
+    def _open(self) -> None:
+        if self.driver is None:
+            self.driver = driver = BucketDriver(self._host, self._wall_clock)
+            ring = self.known().ring
+            if driver.is_first_start and ring is not None and ring.epoch == 1:
+                driver.replica.has_empty_disk = False  # The members of a new ring begin without data.
+            self._configure(driver)
+            self._host.join(self.driver)
+
+    def _configure(self, driver: BucketDriver) -> None:
+        known = self.known()
+        assert known.ring is not None, "the first bucket creates the ring, which is never deleted"
+        present = [each for each in self._group.meta.members.everyone() if each not in known.ring.lost]
+        version = self._group.query(ReadStatus()).cluster_version
+        # Older members can't read the stored deltas of large values.
+        settings = Configure(known.ring, known.buckets, tuple(present), version >= VERSION_12)
+        if settings != self._configured:
+            self._configured = settings
+            self._by_name = {each.name: each for each in known.buckets}
+            driver.add_event(settings)
+
+    def with_session_key(self, then: Callable[[], None]) -> None:
+        """Call `then` once there is a key that signs sessions, or if there can't be one yet."""
+        version = self._group.query(ReadStatus()).cluster_version
+        if self.session_key or self._make_session_key is None or version < VERSION_11:
+            then()
+        else:
+            command = SetSessionKey(self._make_session_key())
+            self._group.propose(Request(encode(command)), lambda reply, error: then())
+
+    # The ring.
+
+    def removal_refusal(self, member: NodeId) -> str:
+        """The reason why this member can't be removed from the cluster yet; "": it can.
+
+        The first call makes the member leave the ring. It can be removed once the others have its data.
+        """
+        known = self.known()
+        ring = known.ring
+        if ring is None or member in ring.lost:
+            return ""
+        if member not in [each.member for each in (*ring.members, *ring.before)]:
+            return ""
+        if not ring.before:
+            try:
+                following = leave(ring, member)
+            except Refused as refusal:
+                return str(refusal)
+            if reason := size_error(known.buckets, ring, following):
+                return f"{reason}; nothing was removed"
+            self._propose(following)
+        return (
+            f"member {member:x} hands over its data of buckets to the others first; nothing was removed; try again in "
+            f"some seconds, or, if its disk is lost, after `ostraka bucket ring --drop {member:x}`"
+        )
+
+    def _propose(self, ring: Ring) -> None:
+        if not self._is_changing:
+            self._is_changing = True
+            self._group.propose(Request(encode(ChangeRing(ring))), self._proposed)
+
+    def _proposed(self, reply: bytes | None, error: OstrakaError | None) -> None:
+        self._is_changing = False  # After an error, the next round of maintenance tries again.
+
+    def _maintain(self) -> None:
+        """Complete the last change of the ring, or begin the next one."""
+        if self._host.stopped:
+            return
+        self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
+        ring, members = self.known().ring, self._group.meta.members
+        if ring is None or self.driver is None or not self._group.leader:
+            return
+        self._configure(self.driver)  # The cluster version may have changed.
+        if self._group.role == "leader" and not self.session_key:  # The buckets are older than signed sessions.
+            self.with_session_key(lambda: None)
+        if ring.before:
+            status = self.driver.replica.status()
+            if status.epoch == ring.epoch and status.handed_over:
+                self._propose(completed(ring))
+        elif self._group.role == "leader" and not members.outgoing:
+            following = followed(ring, members.voters, members.everyone())
+            if following is not None:
+                self._propose(following)
+
+
+def _size(record: Any) -> int:
+    return sum([len(key) + len(value or b"") for key, value in record.rows])

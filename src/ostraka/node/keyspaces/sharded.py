@@ -1,0 +1,456 @@
+"""Sharded keyspaces on one node: their groups, which are on every member, and their gateways.
+
+A row of the default group describes each keyspace. A member opens the groups of a keyspace as soon as it has applied
+the row and made it durable, and again at each start. So if the log has records of a group, the table has its row. After
+the loss of a table, the log keeps the records until the row is back.
+
+A deletion first closes the keyspace's ledger. Otherwise members that lag in the default group would still serve it. A
+member forgets the keyspace as soon as it has applied the deletion. The groups end as soon as the deletion is durable,
+and again at each start.
+
+All groups get the members of the default group. Its members can change again only after that. Each group has a
+preferred leader, so that the members share the work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+import msgspec
+
+from ostraka.database.auth import AuthState
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    CreateKeyspace,
+    DeleteClosedKeyspace,
+    DeleteKeyspace,
+    Done,
+    Keyspace,
+    ListDeletedGroups,
+    ListKeyspaces,
+    Range,
+    ReadFirstRevision,
+    ReadStatus,
+    decode_reply,
+    encode,
+)
+from ostraka.database.keyspaces import unknown
+from ostraka.database.users import ReadAuth
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
+from ostraka.model.engine import Consensus, Settings
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
+from ostraka.model.machine import Machine, Outcome, Table
+from ostraka.model.requests import Entry, Members, Request
+from ostraka.node.group import Group, OperationDone
+from ostraka.node.host import Host
+from ostraka.node.keyspaces.step_runner import Abort, StepRunner
+from ostraka.sharding.commands import (
+    ABORTED,
+    CLOSED,
+    Forgotten,
+    FoundAt,
+    KeyRange,
+    ListHeldRanges,
+    OwnedRange,
+    ReadAt,
+    ReadOutcomes,
+    Snapshot,
+    Timestamp,
+)
+from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.ledger import Ledger, LedgerShard
+from ostraka.sharding.permissions import close, require
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.shard import Shard
+from ostraka.sharding.steps import Work
+
+T = TypeVar("T")
+
+MAINTENANCE_INTERVAL: Final[Duration] = SECOND
+"""The time from one round of the clean-up to the next."""
+OPENING_PAUSE: Final[Duration] = 20 * MILLISECOND
+"""The time between two checks that a new keyspace is open."""
+HEARTBEATS_PER_TIMEOUT: Final = 3
+"""Number of heartbeats of an idle group in an election timeout. The default group sends more, but each costs CPU."""
+LINGER_FACTOR: Final = 4
+"""Busy groups of a keyspace wait up to this many times as long as the default group for more requests for an entry. A
+transaction needs up to three entries, so it gains more from large ones.
+"""
+MAX_HELD_SHARE: Final = 4
+TAIL_SHARE: Final = 16
+"""Divisors of the default group's limits for the log entries in memory, and for the tail of the log. They give the
+limits of a keyspace's group, whose whole log must fit into memory: see `DurableLog.shorten`.
+"""
+
+_EPOCH: Final = 1  # The epoch of the first ranges.
+
+
+class OpenKeyspace:
+    """A keyspace whose groups run on this node."""
+
+    def __init__(
+        self,
+        host: Host,
+        keyspace: Keyspace,
+        groups: Mapping[GroupId, Group],
+        timeout: Duration,
+        version: Callable[[], int] = lambda: COMMAND_VERSION,
+        first_revision: Timestamp = 0,
+    ) -> None:
+        """`timeout`: the time limit of a work. `version`: the cluster's command version."""
+        self.keyspace: Final = keyspace
+        self.groups: Final = groups
+        self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
+        life = host.dice.getrandbits(62)
+        self.gateway: Final = Gateway(
+            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
+        )
+        self._runner: Final = StepRunner(host, groups, timeout)
+        self._is_tidying = False
+        self.is_deleted = False
+        self.on_deleted: Final[list[Callable[[], None]]] = []
+        for group in keyspace.data:
+            groups[group].observers.append(self._applied)
+
+    def run(
+        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+    ) -> None:
+        """Run a work of the gateway: see `StepRunner.run`."""
+        if self.is_deleted:
+            done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
+        else:
+            self._runner.run(work, done, abort)
+
+    def end(self) -> None:
+        """End all works and streams, since the keyspace was deleted."""
+        self.is_deleted = True
+        self._runner.stop()
+        for tell in self.on_deleted:
+            tell()
+
+    def read_now(self, snapshot: Snapshot, key: bytes, at: Timestamp = 0) -> FoundAt | None:
+        """Read one key as `Gateway.read` does, if this node can answer at once. None: it can't.
+
+        `snapshot`: the newest one that this node knows. `at`: the timestamp of the read; 0: that of the snapshot.
+        """
+        at = at or snapshot.timestamp
+        if at > snapshot.timestamp:
+            return None
+        group = self.groups[owner_of(snapshot.ranges, key, at)]
+        if group.applied < snapshot.needed.get(group.id, 0):
+            return None
+        found = group.query(ReadAt(Range(key), at))
+        if not isinstance(found, FoundAt):
+            return None
+        if found.holders:
+            for outcome in self.groups[self.keyspace.ledger].query(ReadOutcomes(found.holders)):
+                if isinstance(outcome, Forgotten) or (outcome is not None and ABORTED < outcome.timestamp <= at):
+                    return None  # The transaction is committed, but its writes are not stored as versions yet.
+        return found
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this node leads the ledger, and does the keyspace's maintenance."""
+        return self.groups[self.keyspace.ledger].role == "leader"
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the keyspace's deletion has begun, as far as this node knows."""
+        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
+        return snapshot.permissions == CLOSED
+
+    @property
+    def revision(self) -> Timestamp:
+        """The keyspace's revision, as far as this node knows."""
+        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
+        return snapshot.timestamp
+
+    def compaction(self) -> tuple[Timestamp, bool]:
+        """The revision to which all groups are compacted, and whether compacted versions are still there."""
+        held = [self.groups[group].query(ListHeldRanges()) for group in self.keyspace.data]
+        return min(each.compacted for each in held), any(each.is_sweeping for each in held)
+
+    def _applied(self, _entry: Entry, outcome: Outcome) -> None:
+        self.gateway.balancer.observe(outcome.changes)
+
+    def tidy(self, auth: AuthState) -> None:
+        """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
+        if self.is_leader and not self._is_tidying:
+            self._is_tidying = True
+            self.run(self._tidy(auth.version if auth.enabled else 0), self._tidied)
+
+    def _tidy(self, permissions: int) -> Work[None]:
+        yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
+        yield from self.gateway.tidy()
+
+    def _tidied(self, result: None, error: OstrakaError | None) -> None:
+        self._is_tidying = False  # After an error, the next round tries again.
+
+
+class Keyspaces:
+    """All sharded keyspaces on one node."""
+
+    def __init__(
+        self, host: Host, group: Group, consensus: Consensus, settings: Settings, timeout: Duration = 5 * SECOND
+    ) -> None:
+        """Open the groups of all known keyspaces. Call this before `host.start`.
+
+        `group`: the default group, with its `consensus` and `settings`. `timeout`: the time limit of a request. Raises
+        as `Host.open_group`.
+        """
+        self._host: Final = host
+        self._group: Final = group
+        self._consensus: Final = consensus
+        self._settings: Final = settings
+        self._timeout: Final = timeout
+        self._open: Final[dict[str, OpenKeyspace]] = {}
+        self._ended = self._deleted_groups()  # The groups of the keyspaces whose deletion is durable.
+        for keyspace in self.known():
+            self._open_keyspace(keyspace)
+        host.clock.call_soon(partial(self._end_groups, self._ended))
+        group.notice_observers.append(self._applied)
+        group.on_installed.append(self._follow_rows)
+        group.change_refusal = self._change_refusal
+        host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
+
+    def get(self, name: str) -> OpenKeyspace | None:
+        """The keyspace of this name; None if this node does not know it, or opens it at the moment."""
+        return self._open.get(name)
+
+    def known(self) -> tuple[Keyspace, ...]:
+        """All keyspaces in this node's state, also those that are not open yet."""
+        found: tuple[Keyspace, ...] = self._group.query(ListKeyspaces())
+        return found
+
+    def open(self) -> list[OpenKeyspace]:
+        """The keyspaces whose groups run on this node."""
+        return list(self._open.values())
+
+    def live_size(self) -> int:
+        """Approximate size in bytes of the files with the keyspaces' data."""
+        return sum(group.live_size() for keyspace in self.open() for group in keyspace.groups.values())
+
+    def delete(self, keyspace: OpenKeyspace, done: OperationDone) -> None:
+        """Close a keyspace, and delete it. This needs command version 12.
+
+        If only the first step succeeds, the leader of the keyspace's ledger does the second one later.
+        """
+        known = keyspace.keyspace
+
+        def closed(revision: Timestamp | None, error: OstrakaError | None) -> None:
+            if keyspace.is_deleted:
+                done(None)
+            elif revision is None:
+                done(error)
+            else:
+                self._group.propose(Request(encode(DeleteClosedKeyspace(known.name, known.number, revision))), deleted)
+
+        def deleted(reply: bytes | None, error: OstrakaError | None) -> None:
+            is_deleted = reply is not None and decode_reply(reply) in (Done(), unknown(known.name))
+            done(None if is_deleted else OutcomeUnknown("the keyspace is closed, and will be deleted later"))
+
+        keyspace.run(close(known.ledger), closed)
+
+    def end_old_permissions(self, done: Callable[[], None]) -> None:
+        """Call `done` once no keyspace accepts permissions that are older than this node's users and roles.
+
+        It is not called if a ledger does not answer in time. Then the next round of maintenance tries again.
+        """
+        auth: AuthState = self._group.query(ReadAuth())
+        names = [each.name for each in self.known()] if auth.enabled and auth.version else []
+        self._end_old_permissions(auth.version, names, self._host.clock.now() + self._timeout, done)
+
+    def _end_old_permissions(
+        self, version: int, names: Sequence[str], deadline: Instant, done: Callable[[], None]
+    ) -> None:
+        if not names:
+            done()
+            return
+        keyspace = self._open.get(names[0])
+        now = self._host.clock.now()
+        if names[0] not in {each.name for each in self.known()}:  # It was deleted meanwhile.
+            self._end_old_permissions(version, names[1:], deadline, done)
+        elif keyspace is not None:
+
+            def required(_: None, error: OstrakaError | None) -> None:
+                if error is None or keyspace.is_deleted:
+                    self._end_old_permissions(version, names[1:], deadline, done)
+
+            keyspace.run(require(keyspace.keyspace.ledger, version), required)
+        elif now < deadline and not self._host.stopped:  # It is about to open.
+            again = partial(self._end_old_permissions, version, names, deadline, done)
+            self._host.clock.call_at(now + OPENING_PAUSE, again)
+
+    # Opening.
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        for notice in outcome.notices:
+            if isinstance(notice, CreateKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
+                self._forget_deleted()  # At once: the next call may be meant for a new keyspace with the same name.
+                self._host.clock.call_soon(self._follow_rows)
+        if outcome.members_changed:
+            self._host.clock.call_soon(self._follow_default_group)
+
+    def _follow_rows(self) -> None:
+        """Open the keyspaces that are in the state, and end the deleted ones, once the rows that say so are durable."""
+        if self._host.stopped:
+            return
+        self._forget_deleted()
+        known, deleted = self.known(), self._deleted_groups()
+        if len(known) != len(self._open) or deleted != self._ended:
+            self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, known, deleted)))
+
+    def _forget_deleted(self) -> None:
+        numbers = {each.number for each in self.known()}
+        for keyspace in [each for each in self._open.values() if each.keyspace.number not in numbers]:
+            del self._open[keyspace.keyspace.name]
+            keyspace.end()
+
+    def _follow(self, known: Sequence[Keyspace], deleted: Sequence[GroupId]) -> None:
+        self._ended = deleted
+        self._end_groups(deleted)
+        for each in self.known():  # The state may have changed again during the flush.
+            if each in known:
+                self._open_keyspace(each)
+        self._follow_rows()
+
+    def _version(self) -> int:
+        version: int = self._group.query(ReadStatus()).cluster_version
+        return version
+
+    def _deleted_groups(self) -> Sequence[GroupId]:
+        found: tuple[GroupId, ...] = self._group.query(ListDeletedGroups())
+        return found
+
+    def _end_groups(self, deleted: Sequence[GroupId]) -> None:
+        """End the groups of deleted keyspaces, and return their disk space. The deletion must be durable."""
+        if self._host.stopped:
+            return
+        ended = [group for group in deleted if self._host.delete_group(group)]
+        if ended:
+            with suppress(Overloaded):  # There is no room for it: `DiskSpaceMonitor` will try again.
+                self._host.flusher.compact(self._compacted)
+
+    def _compacted(self, failure: OstrakaError | None) -> None:
+        if isinstance(failure, StorageError):
+            self._host.fail(failure)
+
+    def _open_keyspace(self, keyspace: Keyspace) -> None:
+        if keyspace.name in self._open:
+            return
+        groups, first = {}, self._group.query(ReadFirstRevision(keyspace.name))
+        for group, machine in machines(keyspace, first).items():
+            settings = self._group_settings(keyspace, group)
+            groups[group] = self._host.open_group(group, self._consensus, machine, Members(keyspace.voters), settings)
+            groups[group].catch_up()
+        self._open[keyspace.name] = OpenKeyspace(self._host, keyspace, groups, self._timeout, self._version, first)
+
+    def _group_settings(self, keyspace: Keyspace, group: GroupId) -> Settings:
+        """The settings of a keyspace's group."""
+        base = self._settings
+        return msgspec.structs.replace(
+            base,
+            # A multiple, so that the heartbeats of all groups are sent together.
+            heartbeat=base.heartbeat * max(1, base.election_timeout // (HEARTBEATS_PER_TIMEOUT * base.heartbeat)),
+            linger=LINGER_FACTOR * base.linger,
+            max_held=base.max_held // MAX_HELD_SHARE,
+            tail_bytes=base.tail_bytes // TAIL_SHARE,
+            priority=self._priority(keyspace, group),
+        )
+
+    # Leaders and members.
+
+    def _priority(self, keyspace: Keyspace, group: GroupId) -> int:
+        """1 if this member is the group's preferred leader, else 0.
+
+        The ledger and the next group prefer the same leader. So they share turns, syncs and messages.
+        """
+        voters = sorted(self._group.meta.members.voters)
+        place = max(keyspace.groups.index(group) - 1, 0) + keyspace.ledger
+        return int(bool(voters) and voters[place % len(voters)] == self._host.identity.member)
+
+    def _maintain(self) -> None:
+        if self._host.stopped:
+            return
+        self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
+        self._follow_default_group()
+        auth = self._group.query(ReadAuth())
+        for keyspace in self.open():
+            if not keyspace.is_closed:
+                keyspace.tidy(auth)
+            elif keyspace.is_leader:
+                self.delete(keyspace, _ignore)
+
+    def _follow_default_group(self) -> None:
+        """Choose the preferred leaders again, and give all groups the present members."""
+        if self._host.stopped:
+            return
+        groups = [group for keyspace in self._open.values() for group in keyspace.groups.values()]
+        for keyspace in self._open.values():
+            for group in keyspace.groups.values():
+                group.set_priority(self._priority(keyspace.keyspace, group.id))
+        # Each member of a group requests the change: the group's leader may have been removed before it learned of the
+        # last change, and the default group's leader may not belong to the group yet.
+        own = self._host.identity.member
+        mine = [group for group in groups if own in group.status().everyone]
+        if not any(self._next_members(group) for group in mine):
+            return
+        if own in self._group.meta.members.everyone():
+            self._group.read_index(partial(self._change_members, mine))  # An old state must not undo a later change.
+        else:
+            self._change_members(mine, None)
+
+    def _change_refusal(self) -> str:
+        """The reason why the default group's members can't be changed now; "": they can.
+
+        A group that has missed several changes could have lost all its members. So each change waits for all groups.
+        """
+        wanted = self._group.meta.members
+        for group_id in (each for keyspace in self.known() for each in keyspace.groups):
+            present = self._host.groups[group_id].status().members if group_id in self._host.groups else Members(())
+            if present.outgoing or {*present.voters} != {*wanted.voters} or {*present.learners} != {*wanted.learners}:
+                return (
+                    "the groups of the sharded keyspaces have not completed the last change of members; nothing was "
+                    "done; try again in some seconds"
+                )
+        return ""
+
+    def _next_members(self, group: Group) -> Members | None:
+        """The configuration to which this group must change now; None if it need not, or can't yet."""
+        wanted, present = self._group.meta.members, group.status().members
+        if (
+            wanted.outgoing
+            or present.outgoing
+            or ({*wanted.voters} == {*present.voters} and {*wanted.learners} == {*present.learners})
+        ):
+            return None
+        return wanted
+
+    def _change_members(self, groups: Sequence[Group], error: OstrakaError | None) -> None:
+        for group in groups if error is None else ():
+            if (members := self._next_members(group)) is not None:
+                group.change_members(members, _ignore, group.status().members)
+
+
+def _ignore(error: OstrakaError | None) -> None:
+    """Ignore the result of a change: the next round of maintenance repeats it if necessary."""
+
+
+def machines(keyspace: Keyspace, first_revision: Timestamp = 0) -> dict[GroupId, Callable[[Table], Machine]]:
+    """The state machines of the keyspace's groups, with its first ranges."""
+    data = keyspace.data
+    starts = (b"", *keyspace.splits)
+    ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
+    owners = [data[place % len(data)] for place in range(len(ranges))]
+    owned = [OwnedRange(*keys, _EPOCH, ((0, owner),)) for keys, owner in zip(ranges, owners, strict=True)]
+    ledger = partial(Ledger, groups=data, ranges=owned, clock=first_revision or 1)
+    found: dict[GroupId, Callable[[Table], Machine]] = {}
+    for group in data:
+        held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
+        shard = partial(Shard, group=group, ranges=held, compacted=first_revision)
+        found[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard
+    return found

@@ -1,0 +1,1 @@
+"""Reads that wait until the state of this node is recent enough."""

@@ -1,0 +1,97 @@
+"""Opening the write-ahead log, and the decision to recover from its damage or to refuse the start.
+
+If the log is damaged before its tail, it is set aside, and each group recovers its part from the other members
+(`consensus.raft.log_recovery`, docs/decisions/0006). The same happens if the state that the log continues is lost, or
+if other members report that the disk is an older copy (`node.recovery.rollback`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from ostraka.consensus.quorum import quorum_of
+from ostraka.errors import Corruption, MissingEntries
+from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
+from ostraka.model.requests import Members
+from ostraka.node.host_core import HostCore
+from ostraka.node.snapshots.state_location import members_stored, stored_descriptor
+from ostraka.storage.identity import REJOIN_ADVICE, Identity, read_identity
+from ostraka.storage.log.hard_state import HardStates
+from ostraka.storage.log.wal import Replay, Wal, has_all_records
+
+RECOVERS: Final = "this member recovers its log from the others, and until then it neither votes nor serves"
+
+
+def open_log(
+    host: HostCore, identity: Identity, copy: HardStates, hard_state_records: Callable[[GroupId], list[bytes]]
+) -> tuple[Wal, Replay]:
+    """Open the log, or start a new one if it is damaged and can be recovered from the other members.
+
+    `copy`: the second copy of the hard states. `hard_state_records`: the records with which a new segment begins.
+    """
+    disk, size = host.disk, host.upkeep.segment_size
+    try:
+        wal, replay = Wal.open(disk, identity, hard_state_records, size)
+    except Corruption as damage:
+        found = read_identity(disk)
+        if found is None:
+            raise
+        copy.belong(found)
+        if copy.damage:
+            raise Corruption(
+                f"{damage}; and {copy.damage}, so this member can't know what it has promised: {REJOIN_ADVICE}"
+            ) from damage
+        for group_id, kept in copy.groups.items():
+            if not kept.can_recover_log:
+                raise Corruption(f"{damage}; {REJOIN_ADVICE}") from damage
+            require_other_quorum(host, group_id, found.member, damage)
+        again = all(kept.log_damage for kept in copy.groups.values())
+        for group_id, kept in copy.groups.items():
+            copy.keep(group_id, msgspec.structs.replace(kept, log_damage=kept.log_damage or str(damage)))
+        copy.keep_generation(None if copy.generation is None else copy.generation + 1)
+        copy.flush()
+        return Wal.renew(disk, hard_state_records, size, again), {}
+    copy.belong(wal.identity)
+    _detect_lost_states(host, copy, wal.identity.member, replay)
+    return wal, replay
+
+
+def _detect_lost_states(host: HostCore, copy: HardStates, own_id: NodeId, replay: Replay) -> None:
+    """After the loss of the table, let the groups recover whose entries were all deleted from the log.
+
+    Other groups see the gap before their first entry by themselves. These would take their logs for new ones.
+    """
+    empty = [each for each in copy.groups if not any(mark for _, mark in replay.get(each, ()))]
+    if not empty or _members(host, DEFAULT_GROUP) is not None:
+        return
+    if not copy.generation and has_all_records(host.disk):
+        return  # These groups never had an entry.
+    damage = MissingEntries("the table is lost, and the log has none of its entries")
+    for group_id in empty:
+        kept = copy.groups[group_id]
+        if kept.can_recover_log and not kept.log_damage:
+            require_other_quorum(host, group_id, own_id, damage)
+            copy.keep(group_id, msgspec.structs.replace(kept, log_damage=str(damage)))
+
+
+def require_other_quorum(host: HostCore, group_id: GroupId, own_id: NodeId, damage: Corruption) -> None:
+    """Raise Corruption unless the other members are a quorum, which can elect a leader to recover from."""
+    # Buckets, and groups without a state, have the members of the default group.
+    stored = (_members(host, each) for each in (group_id, DEFAULT_GROUP))
+    members = next(filter(None, stored), Members(tuple(host.initial_addresses)))
+    if not has_quorum_without(members, own_id):
+        raise Corruption(
+            f"{damage}; the other members are no quorum, so this member can't recover its log from them: restore "
+            "its data directory from a backup, or save all undamaged records with `ostraka recover`"
+        ) from damage
+
+
+def has_quorum_without(members: Members, node: NodeId) -> bool:
+    return quorum_of(members)({*members.voters, *members.outgoing} - {node})
+
+
+def _members(host: HostCore, group_id: GroupId) -> Members | None:
+    return members_stored(host.store, group_id, stored_descriptor(host.descriptors, group_id))

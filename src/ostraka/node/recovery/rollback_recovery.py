@@ -1,0 +1,62 @@
+"""Recovery from a rollback: other members report it, and the member that was rolled back recovers its logs.
+
+`node.recovery.rollback` has the rules by which a rollback is detected.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
+from ostraka.node.durable_log import DurableLog
+from ostraka.node.group import Group
+from ostraka.node.host_core import HostCore
+from ostraka.node.recovery.log_damage import RECOVERS, has_quorum_without
+from ostraka.node.recovery.rollback import OLDER_COPY, Witness
+from ostraka.transport import wire
+
+
+class RollbackRecovery:
+    """Sends and handles the reports that a member's log was longer."""
+
+    def __init__(self, host: HostCore, log: DurableLog, groups: dict[GroupId, Group]) -> None:
+        self.witness: Final = Witness()
+        self._host: Final = host
+        self._log: Final = log
+        self._groups: Final = groups
+
+    def tolerates(self, sender: NodeId) -> bool:
+        """Tell a member that its log was longer. Returns True if its message is used anyway, as members may lie."""
+        self.testify(sender)
+        return self._members_may_lie()
+
+    def _members_may_lie(self) -> bool:
+        return any(group.certified for group in self._groups.values())
+
+    def testify(self, peer: NodeId) -> None:
+        """Send a member the longest log that it has shown."""
+        report = self.witness.reports.get(peer)
+        if report is not None and not self._host.stopped:
+            self._host.network.send(peer, wire.encode(report))
+
+    def check(self, witness: NodeId, report: wire.Witnessed) -> None:
+        """Begin to recover all logs if the report proves a rollback. The new generation is saved with this fact."""
+        copy, own = self._log.hard_states, self._log.own
+        if not own.lacks(report) or (copy.generation or 0) != own.generation:
+            return
+        if own.was_told and self._members_may_lie():
+            return  # One report is enough, and a liar could send many.
+        own.was_told = True
+        if copy.generation is not None or not report.generation:  # Otherwise only the generation was lost.
+            damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
+            for group in self._groups.values():
+                self.recover_log(group, damage)
+            own.loss = self._groups[DEFAULT_GROUP].log_damage
+            self._host.say(f"{damage}: {RECOVERS if own.loss else 'this member recovers them from the others'}")
+        self._log.begin_generation(own.generation_after(report))
+
+    def recover_log(self, group: Group, damage: str) -> None:
+        """Let a running group recover its log, unless its engine can't, or the others could elect no leader."""
+        if group.can_recover_log and has_quorum_without(group.status().members, self._log.wal.identity.member):
+            group.recover_log(damage)
+        self._log.keep_hard_state(group, group.log_damage)

@@ -1,0 +1,1 @@
+"""Snapshots of a group's state, and their transfer between nodes."""

@@ -1,0 +1,139 @@
+"""The snapshots of one group: those that it holds for other members, and the one that it pulls and installs.
+
+A pull fills the next generation of the group's state (`state_location`). Installing it makes that generation the
+present one. `node.snapshots.transfer` has the protocol between the members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from ostraka.model import effects, events
+from ostraka.model.ids import Index, Instant, NodeId
+from ostraka.model.machine import Machine
+from ostraka.model.requests import SnapshotMeta
+from ostraka.node.driver import Driver
+from ostraka.node.flushing import Flusher
+from ostraka.node.host_core import HostCore
+from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
+from ostraka.node.snapshots.transfer import CertifiedPull, HeldSnapshots, SnapshotPull
+from ostraka.transport import wire
+from ostraka.transport.network import Channel
+
+if TYPE_CHECKING:
+    from ostraka.storage.table.table import Table
+
+MAX_LOG_FOR_PULL_BYTES = 256 << 20  # Maximum size of the entries kept for a member that pulls a snapshot.
+
+
+class GroupSnapshots:
+    """Holds, pulls and installs the snapshots of one group, and reports each result to its engine."""
+
+    def __init__(
+        self, host: HostCore, flusher: Flusher, group: Driver, new_table: Callable[..., Table], certified: bool
+    ) -> None:
+        """`new_table` opens the table with a prefix. `certified`: True if snapshots have certified digests."""
+        self.applied_bytes = 0  # Size of the entries that were applied since the last snapshot for other members.
+        self._host: Final = host
+        self._flusher: Final = flusher
+        self._group: Final = group
+        self._new_table: Final = new_table
+        self._certified: Final = certified
+        self._descriptor = stored_descriptor(host.descriptors, group.id)
+        self._held: Final = HeldSnapshots(host.upkeep.chunk_bytes)
+        self._pull: SnapshotPull | None = None
+
+    @property
+    def prefix(self) -> bytes:
+        """Prefix of the store's keys with the group's present state."""
+        return self._descriptor.prefix(self._group.id)
+
+    def drop_leftovers(self) -> None:
+        """Delete the rows of a snapshot that was not installed, and those of a state that a snapshot has replaced.
+
+        The last process may have ended before it could do so.
+        """
+        self._host.store.drop(self._descriptor.next().prefix(self._group.id))
+        if self._descriptor.generation:
+            self._host.store.drop(self._descriptor.before().prefix(self._group.id))
+
+    def received(self, sender: NodeId, frame: wire.AskChunk | wire.Chunk | wire.NoChunk, meta: SnapshotMeta) -> None:
+        """Handle a frame about a snapshot. `meta` describes the group's applied state."""
+        match frame:
+            case wire.AskChunk():
+                answer = self._held.chunk(frame, self._host.clock.now())
+                if not self._held.states and not self._certified:
+                    self.hold(meta)  # The old one was released; the engine can offer a newer one now.
+                self._host.network.send(sender, wire.encode(answer), Channel.BULK)
+            case wire.Chunk() | wire.NoChunk():
+                if self._pull is not None:
+                    self._pull.received(sender, frame)
+
+    # Snapshots for other members.
+
+    def hold(self, meta: SnapshotMeta, pieces: bytes | None = None) -> None:
+        """Take a snapshot of the applied state, which `meta` describes. `pieces`: see `HeldSnapshot`."""
+        self._group.commit_all()
+        stored = self._host.store.pin(self.prefix)  # Has outdated copies, and the key index.
+        self._held.hold(meta, stored, self._host.clock.now(), pieces)
+        self.applied_bytes = 0
+        self._host.metrics.snapshots_taken += 1
+        self._group.add_event(events.SnapshotTaken(meta))
+
+    def release(self, unused_since: Instant | None = None) -> None:
+        """Release all snapshots held for other members, or only those without a request since this instant."""
+        gone = self._held.let_go(unused_since)
+        self._group.inbox += [events.SnapshotReleased(index) for index in gone if self._certified]
+
+    def compactable_index(self) -> Index:
+        """The index up to which the log may be compacted: flushed entries, except those after a snapshot being pulled.
+
+        Otherwise a slow pull would end with a snapshot that the log no longer continues, and would start again for
+        ever.
+        """
+        if not self._held.states or self.applied_bytes > MAX_LOG_FOR_PULL_BYTES:
+            return self._group.flushed
+        return min([self._group.flushed, *self._held.in_use(self._host.clock.now())])
+
+    # A snapshot from another member.
+
+    def fetch(self, effect: effects.FetchSnapshot, make_machine: Callable[[Table], Machine]) -> None:
+        """Pull a snapshot into the next generation, instead of any earlier one."""
+        self.stop_pull()
+        prefix = self._descriptor.next().prefix(self._group.id)
+        self._host.store.drop(prefix)
+        table = self._new_table(prefix, summaries=None)  # The snapshot may contain an index, so create none.
+        wanted = self._host, self._group.id, effect, table, self._fetched
+        self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
+        self._pull.start()
+
+    def stop_pull(self) -> None:
+        """Stop a running pull, without a report to the engine."""
+        if self._pull is not None:
+            self._pull.stop()
+
+    def _fetched(self, meta: SnapshotMeta) -> None:
+        """Report the end of a pull to the engine. It has succeeded if the new table has the requested log position."""
+        assert self._pull is not None
+        applied = self._pull.table.get(APPLIED)
+        ok = self._pull.complete and applied is not None and decode_meta(applied).position == meta.position
+        self._group.add_event(events.SnapshotFetched(meta, ok))
+
+    def install(self, effect: effects.InstallSnapshot, use: Callable[[Table], None]) -> None:
+        """Make the pulled snapshot the group's state. `use` gets its table once this is durable."""
+        pull = self._pull
+        assert pull is not None and pull.complete and pull.meta.position == effect.meta.position, (
+            "fetched before installed"
+        )
+        store_descriptor(self._host.descriptors, self._group.id, self._descriptor.next())
+        self._flusher.flush(lambda: self._installed(pull, use))
+
+    def _installed(self, pull: SnapshotPull, use: Callable[[Table], None]) -> None:
+        """Switch to the table of an installed snapshot. Its descriptor is durable, so a restart uses it, too."""
+        if self._group.id not in self._host.drivers:
+            return  # The group was deleted during the flush.
+        assert pull.meta.index > self._group.applied, "an engine installs only what is ahead of it"
+        self._host.store.drop(self.prefix)
+        self._descriptor, self._pull = self._descriptor.next(), None
+        use(self._new_table(self.prefix))  # This loads the key index, if there is one.

@@ -1,0 +1,86 @@
+"""Location of a group's state in the store, its log position, and the decoder of log records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from ostraka.errors import NewerFormat
+from ostraka.model.ids import GroupId
+from ostraka.model.machine import TableView
+from ostraka.model.requests import Members, SnapshotMeta
+
+if TYPE_CHECKING:
+    from ostraka.storage.table.table import Store, Table
+
+DESCRIPTORS: Final = b"d"
+"""Prefix of the store's keys with the groups' descriptors."""
+
+APPLIED: Final = b"\x00applied"
+"""Key of the row with the state's log position. Keys that begin with a zero byte belong to the node."""
+
+decode_meta: Final = msgspec.msgpack.Decoder(SnapshotMeta).decode
+"""Decodes the row with the key `APPLIED`."""
+
+
+def group_prefix(group: GroupId) -> bytes:
+    """Prefix of the keys of all generations of a group's state."""
+    return b"g" + group.to_bytes(8, "big")
+
+
+class Descriptor(msgspec.Struct, frozen=True, array_like=True):
+    """The current generation of a group's state. Installing a snapshot makes a new generation."""
+
+    generation: int = 0
+
+    def prefix(self, group: GroupId) -> bytes:
+        """Prefix of this generation's keys in the store."""
+        return group_prefix(group) + self.generation.to_bytes(4, "big")
+
+    def next(self) -> Descriptor:
+        return Descriptor(self.generation + 1)
+
+    def before(self) -> Descriptor:
+        return Descriptor(self.generation - 1)
+
+
+_decode_descriptor: Final = msgspec.msgpack.Decoder(Descriptor).decode
+
+
+def stored_descriptor(descriptors: TableView, group: GroupId) -> Descriptor:
+    """The group's descriptor in the table of descriptors."""
+    saved = descriptors.get(group.to_bytes(8, "big"))
+    return Descriptor() if saved is None else _decode_descriptor(saved)
+
+
+def store_descriptor(descriptors: Table, group: GroupId, descriptor: Descriptor) -> None:
+    """Make this generation the group's state; durable with the next flush."""
+    descriptors.put(group.to_bytes(8, "big"), msgspec.msgpack.encode(descriptor))
+    descriptors.commit()
+
+
+def members_stored(store: Store, group: GroupId, descriptor: Descriptor) -> Members | None:
+    """The configuration in the group's durable state; None without a state."""
+    applied = store.table(descriptor.prefix(group)).get(APPLIED)
+    return None if applied is None else decode_meta(applied).members
+
+
+def record_decoder(kinds: Any) -> Callable[[bytes], Any]:
+    """A decoder of records. `kinds`: the union of their types.
+
+    It raises NewerFormat for a record that this version doesn't know.
+    """
+    decode = msgspec.msgpack.Decoder(kinds).decode
+
+    def decode_record(payload: bytes) -> Any:
+        try:
+            return decode(payload)
+        except msgspec.ValidationError as error:
+            raise NewerFormat(
+                f"the write-ahead log has a record that this version of Ostraka doesn't know ({error}): start the "
+                "newer version that wrote it"
+            ) from error
+
+    return decode_record

@@ -1,0 +1,344 @@
+"""Transfer of snapshots between nodes: one node holds a snapshot, the other pulls it piece by piece.
+
+A piece is a run of rows in key order, with a CRC32C. The puller requests the piece after its last key. So a lost, late
+or doubled answer costs only a repetition, and the transfer resumes after a broken connection. Snapshots are held in
+memory only: after a crash of either side, another one is pulled from the beginning. One piece is in flight at a time,
+and its size is bounded. This bounds the memory of both sides, and the time that a piece blocks their event loops.
+
+If sources may lie, the snapshot's digest is certified: see `CertifiedPull`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+import google_crc32c
+import msgspec
+
+from ostraka.model.effects import FetchSnapshot
+from ostraka.model.ids import SECOND, Duration, GroupId, Index, Instant, NodeId
+from ostraka.model.machine import Machine
+from ostraka.model.pieces import Piece, decode_pieces, digest_of_pieces, digest_of_sum, row_hash
+from ostraka.model.requests import SnapshotMeta
+from ostraka.node.clock import Timer
+from ostraka.node.snapshots.state_location import APPLIED
+from ostraka.transport import wire
+from ostraka.transport.network import Channel
+
+if TYPE_CHECKING:
+    from ostraka.node.host_core import HostCore
+    from ostraka.storage.table.backing import Pinned
+    from ostraka.storage.table.table import Table
+
+MAX_CHUNK_ROWS: Final = 2000  # Rows in one piece at most; reading a row takes about a microsecond.
+CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time after which a piece is requested again.
+CHUNK_TIMEOUT_BYTES: Final = 4 << 20  # Above this size of the largest row, the timeout grows in proportion to the row.
+UNUSED_TIMEOUT: Final[Duration] = 60 * SECOND  # A snapshot without requests for this time is released.
+PULL_TIMEOUT: Final[Duration] = 15 * SECOND  # A snapshot counts as being pulled for this time after each request.
+MAX_ATTEMPTS: Final = 5  # Requests for one piece before the next source is tried.
+MAX_HOPELESS_ATTEMPTS: Final = 2  # The same for a source that is not connected, or if others released the snapshot.
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_pairs: Final = msgspec.msgpack.Decoder(tuple[tuple[bytes, bytes], ...]).decode
+
+
+class HeldSnapshot:
+    """A snapshot that other members can pull."""
+
+    def __init__(
+        self, meta: SnapshotMeta, pinned: Pinned, chunk_bytes: int, now: Instant, pieces: bytes | None = None
+    ) -> None:
+        """`pieces`: the encoded list of pieces that `meta.digest` certifies, if there is a digest. It is sent first."""
+        self.meta: Final = meta
+        self._pieces: Final = pieces
+        self._chunk_bytes: Final = chunk_bytes
+        self.used = now  # Time of the last request.
+        self._pinned: Final = pinned
+
+    def chunk(self, ask: wire.AskChunk, now: Instant) -> wire.Chunk:
+        """The piece after the key `ask.after`, with at least one row if there is any."""
+        self.used = now
+        if ask.after is None and self._pieces is not None:
+            data = _encode([(b"", self._pieces)])
+            return wire.Chunk(ask.group, ask.pull, None, data, google_crc32c.value(data), False)
+        pairs: list[tuple[bytes, bytes]] = []
+        size = 0
+        last = True
+        for key, value in self._pinned.scan(b"" if ask.after is None else ask.after + b"\x00", None):
+            if size >= self._chunk_bytes or len(pairs) >= MAX_CHUNK_ROWS:
+                last = False
+                break
+            pairs.append((key, value))
+            size += len(key) + len(value)
+        data = _encode(pairs)
+        return wire.Chunk(ask.group, ask.pull, ask.after, data, google_crc32c.value(data), last)
+
+    def in_use(self, now: Instant) -> bool:
+        """True if a member is pulling this snapshot, or has just pulled it and still needs the log after it."""
+        return now < self.used + PULL_TIMEOUT
+
+    def release(self) -> None:
+        """Release the snapshot."""
+        self._pinned.release()
+
+
+class HeldSnapshots:
+    """The snapshots that one group holds for other members. The latest one is the last."""
+
+    def __init__(self, chunk_bytes: int) -> None:
+        self.states: Final[list[HeldSnapshot]] = []
+        self._chunk_bytes: Final = chunk_bytes
+
+    def hold(self, meta: SnapshotMeta, pinned: Pinned, now: Instant, pieces: bytes | None = None) -> None:
+        """Add a snapshot, and release the earlier ones.
+
+        For a certified snapshot (`pieces`), the previous one and those that are being pulled are not released.
+        """
+        certified = pieces is not None
+        kept = self.states[-1:] + [held for held in self.states[:-1] if held.in_use(now)] if certified else []
+        for held in self.states:
+            if held not in kept:
+                held.release()
+        self.states[:] = [held for held in self.states if held in kept]
+        asked = now - PULL_TIMEOUT if certified else now  # A checkpoint's snapshot has had no request yet.
+        self.states.append(HeldSnapshot(meta, pinned, self._chunk_bytes, asked, pieces))
+
+    def let_go(self, unused_since: Instant | None) -> list[Index]:
+        """Release all snapshots, or only those without a request since this instant. Returns their indexes."""
+        gone = [held for held in self.states if unused_since is None or held.used <= unused_since]
+        for held in gone:
+            held.release()
+            self.states.remove(held)
+        return [held.meta.index for held in gone]
+
+    def chunk(self, ask: wire.AskChunk, now: Instant) -> wire.Chunk | wire.NoChunk:
+        """Answer a request for a piece."""
+        for held in self.states:
+            if held.meta.position == (ask.epoch, ask.index):
+                return held.chunk(ask, now)
+        return wire.NoChunk(ask.group, ask.pull)
+
+    def in_use(self, now: Instant) -> list[Index]:
+        """Indexes of the snapshots that are being pulled, or have just been pulled."""
+        return [held.meta.index for held in self.states if held.in_use(now)]
+
+
+class SnapshotPull:
+    """Pulls one snapshot into a new table, from one source after the other."""
+
+    def __init__(
+        self,
+        host: HostCore,
+        group: GroupId,
+        wanted: FetchSnapshot,
+        table: Table,
+        ended: Callable[[SnapshotMeta], None],
+    ) -> None:
+        self.meta: Final = wanted.meta
+        self.table: Final = table
+        self.complete = False
+        self._group: Final = group
+        self._sources = list(wanted.sources)
+        self._clock: Final = host.clock
+        self._network: Final = host.network
+        self._ended: Final = ended
+        self._number: Final = host.dice.getrandbits(63)
+        self._links: Final = host.connected
+        self._unless_stalled: Final = host.unless_stalled
+        self._chunk_timeout: Final = CHUNK_TIMEOUT * max(1, host.largest_row // CHUNK_TIMEOUT_BYTES)
+        self._after: bytes | None = None
+        self._attempts = 0
+        self._answers = False  # True if the present source has answered.
+        self._refused = False  # True if a source no longer holds this snapshot.
+        self._timer: Timer | None = None
+
+    def start(self) -> None:
+        self._ask()
+
+    def stop(self) -> None:
+        """Stop pulling. `ended` is not called."""
+        self._sources.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def received(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> None:
+        """Handle an answer, if it belongs to the open request."""
+        if frame.pull != self._number or sender not in self._sources or self.complete:
+            return
+        if isinstance(frame, wire.NoChunk):
+            self._refused = True
+            if sender == self._sources[0]:
+                self._next_source()
+            else:
+                self._sources.remove(sender)
+        elif frame.after == self._after and (sender == self._sources[0] or not self._answers):
+            self._sources.remove(sender)
+            self._sources.insert(0, sender)
+            self._answers = True
+            if google_crc32c.value(frame.pairs) == frame.checksum:
+                self._take(frame)
+            else:
+                self._ask_again()
+
+    def _take(self, chunk: wire.Chunk) -> None:
+        pairs = _decode_pairs(chunk.pairs)
+        for key, value in pairs:
+            self.table.put(key, value)
+        self.table.commit()
+        self._go_on(pairs[-1][0] if pairs else self._after, complete=chunk.last or not pairs)
+
+    def _go_on(self, after: bytes | None, complete: bool) -> None:
+        """Continue after this key, or end."""
+        self._after, self._attempts, self.complete = after, 0, complete
+        if complete:
+            self._end()
+        else:
+            self._unless_stalled(self._ask)
+
+    def _ask(self) -> None:
+        """Request the next piece from one source. If it doesn't answer, or others refused, ask all sources."""
+        self._attempts += 1
+        ask = wire.encode(wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after))
+        alone = self._answers or (self._attempts == 1 and not self._refused)
+        for source in self._sources[:1] if alone else self._sources:
+            self._network.send(source, ask, Channel.BULK)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._clock.call_at(self._clock.now() + self._chunk_timeout, self._no_answer)
+
+    def _no_answer(self) -> None:
+        if self._sources and not self.complete:
+            self._ask_again()
+
+    def _ask_again(self) -> None:
+        """Repeat the request after a missing or damaged answer, or try the next source.
+
+        If a source has released the snapshot, there is a newer one, so silent sources are given up sooner.
+        """
+        asked = self._sources[:1] if self._answers else self._sources
+        hopeful = any(source in self._links for source in asked) and (self._answers or not self._refused)
+        if self._attempts < (MAX_ATTEMPTS if hopeful else MAX_HOPELESS_ATTEMPTS):
+            self._ask()
+        elif self._answers:
+            self._next_source()
+        else:
+            self._sources.clear()
+            self._end()
+
+    def _next_source(self) -> None:
+        self._sources.pop(0)
+        self._attempts, self._answers = 0, False
+        if self._sources:
+            self._ask()
+        else:
+            self._end()
+
+    def _end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._ended(self.meta)
+
+
+class CertifiedPull(SnapshotPull):
+    """Pulls a snapshot whose digest is certified, from sources that may lie.
+
+    The list of pieces comes first, and is checked against the digest. Each piece is verified when it arrives. After a
+    wrong piece, its source is dropped, and the next source begins with that piece. Rows that can be derived from
+    others, such as indexes, are not transferred but rebuilt.
+    """
+
+    def __init__(
+        self,
+        host: HostCore,
+        group: GroupId,
+        wanted: FetchSnapshot,
+        table: Table,
+        ended: Callable[[SnapshotMeta], None],
+        make_machine: Callable[[Table], Machine],
+    ) -> None:
+        super().__init__(host, group, wanted, table, ended)
+        self._host: Final = host
+        self._make_machine: Final = make_machine
+        self._pieces: deque[Piece] | None = None  # Pieces that are not complete yet. None: the list was not received.
+        self._keys: list[bytes] = []  # Received keys of the first incomplete piece.
+        # Of the received rows of that piece: the size in bytes, and the sum of the hashes.
+        self._size = self._sum = 0
+
+    def _take(self, chunk: wire.Chunk) -> None:
+        try:
+            pairs = _decode_pairs(chunk.pairs)
+            if self._pieces is None:
+                self._pieces = self._listed(pairs)
+            else:
+                self._verify(self._pieces, pairs, chunk.last)
+        except (WrongPiece, msgspec.DecodeError):
+            self._host.say(f"member {self._sources[0]:x} sends another state than is certified: it is asked no more")
+            self._next_source()
+            return
+        self.table.commit()
+        if self._pieces:
+            self._go_on(self._keys[-1] if self._keys else self._pieces[0].after, complete=False)
+        else:
+            self.complete = True
+            run_in_steps(self._host, self._derive())
+
+    def _next_source(self) -> None:
+        """Try the next source, and drop the rows of the incomplete piece."""
+        for key in self._keys:
+            self.table.delete(key)
+        self._keys, self._size, self._sum = [], 0, 0
+        self._after = self._pieces[0].after if self._pieces else None
+        super()._next_source()
+
+    def _listed(self, pairs: Sequence[tuple[bytes, bytes]]) -> deque[Piece]:
+        if len(pairs) != 1 or digest_of_pieces(pairs[0][1]) != self.meta.digest:
+            raise WrongPiece
+        return deque(decode_pieces(pairs[0][1]))
+
+    def _verify(self, pieces: deque[Piece], pairs: Sequence[tuple[bytes, bytes]], last: bool) -> None:
+        """Verify these rows and add them to the table, as far as they belong to listed pieces. Raises WrongPiece."""
+        size = sum([len(key) + len(value) for key, value in pairs])
+        if not last and size < self._host.upkeep.chunk_bytes and len(pairs) < MAX_CHUNK_ROWS:
+            raise WrongPiece  # With tiny answers, a faulty member could delay the transfer for ever.
+        before = self._after or b""
+        for key, value in pairs:
+            if key <= before:
+                raise WrongPiece
+            before = key
+            if not pieces or key <= pieces[0].after:
+                return  # The remaining rows are derived from others, and are rebuilt here.
+            self.table.put(key, value)
+            self._keys.append(key)
+            self._size += len(key) + len(value)
+            self._sum += row_hash(key, value)
+            if key > pieces[0].upto or self._size > pieces[0].size:
+                raise WrongPiece
+            if self._size == pieces[0].size:
+                if digest_of_sum(self._sum) != pieces[0].digest:
+                    raise WrongPiece
+                pieces.popleft()
+                self._keys, self._size, self._sum = [], 0, 0
+        if last and pieces:
+            raise WrongPiece
+
+    def _derive(self) -> Iterator[None]:
+        """Rebuild the rows that are derived from others, in steps, and end the pull."""
+        for _ in self._make_machine(self.table).rebuild_indexes(self.table):
+            if not self._sources:
+                return  # The pull was stopped.
+            yield
+        self.table.put(APPLIED, _encode(self.meta))
+        self.table.commit()
+        self._end()
+
+
+class WrongPiece(Exception):
+    """Raised if a received piece differs from the certified one."""
+
+
+def run_in_steps(host: HostCore, work: Iterator[None]) -> None:
+    """Run the steps of `work`, the first at once, and each later one in its own turn of the event loop."""
+    if not host.stopped and next(work, work) is None:
+        host.clock.call_soon(lambda: run_in_steps(host, work))

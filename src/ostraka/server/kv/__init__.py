@@ -1,0 +1,1 @@
+"""etcd's KV service and Ostraka's Transactions service, for both kinds of keyspace."""

@@ -1,0 +1,42 @@
+"""The rule for unexpected errors: outside of replicated state, an error fails only its own call.
+
+The call ends with `INTERNAL`, and the member logs and counts the error. This holds for gRPC and the JSON gateway, for
+unary calls and streams. `ServerCall` guards the handlers, and `PendingCall` the answers of the group. Every other
+callback or timer that continues a call must be wrapped in `ServerCall.guarded`.
+
+All other errors stop the member (`Server.unexpected`): those of the engines, of `apply` and of background tasks. After
+such an error, the state in memory may be wrong. So everything that enters the log is checked and bounded before.
+
+Evidence: tests/server/test_internal_errors.py, tests/process/test_any_request.py.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from ostraka.errors import StorageError
+from ostraka.server.rpc.member import Member
+from ostraka.transport.http2.errors import Status
+
+log = logging.getLogger("ostraka.server")
+
+
+class InternalErrors:
+    """Reports the unexpected errors of one member's calls."""
+
+    def __init__(self, member: Member) -> None:
+        self._member: Final = member
+        self._traced: Final[set[tuple[str, type]]] = set()  # A client can repeat an error, so one traceback is enough.
+
+    def report(self, path: str, error: Exception) -> None:
+        """Log and count an error: see `Router.on_error`. A failed disk stops the member, whoever notices it."""
+        member, kind = self._member, (path, type(error))
+        member.internal_errors += 1
+        if path in member.tallies:
+            member.tallies[path].handled[Status.INTERNAL] += 1
+        trace = None if kind in self._traced else error
+        self._traced.add(kind)
+        log.error("internal error in %s: %.300r; please report it with the log", path, error, exc_info=trace)
+        if isinstance(error, StorageError):
+            member.host.fail(error)

@@ -1,0 +1,241 @@
+"""The state of a member that all its services share: the group, the identity, the limits, and the calls under way."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from ostraka.api.packing import Packer
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.ids import Duration, Epoch, Instant, NodeId
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.metrics import Histogram
+from ostraka.server.auth.access import AccessControl
+from ostraka.server.connections.backpressure import UnreadReplies
+from ostraka.server.connections.large_requests import LargeRequests
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, Call, PendingCall, Tally, refusal_of
+from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, Refusal
+from ostraka.transport.http2.server import ServerCall
+
+if TYPE_CHECKING:
+    from ostraka.node.keyspaces.buckets import Buckets
+    from ostraka.node.keyspaces.sharded import Keyspaces
+    from ostraka.server.services.cluster.snapshot import StartBackup
+    from ostraka.server.services.watch.service import Watch
+
+
+class Member:
+    """One member of the cluster, which serves the default keyspace."""
+
+    ready = True  # True once this member has a state and is registered: then it serves clients.
+    is_stopping = False  # True once `stop` was called.
+    internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
+    disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
+    full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
+
+    def __init__(
+        self,
+        host: Host,
+        group: Group,
+        addresses: Mapping[NodeId, str],
+        *,
+        request_timeout: Duration,
+        leader_timeout: Duration,
+        max_request_bytes: int,
+        max_txn_ops: int,
+        state_size: Callable[[], int],
+        quota: int = 0,
+        max_learners: int = 1,
+        checks_additions: bool = True,
+        keyspaces: Keyspaces | None = None,
+        buckets: Buckets | None = None,
+        start_backup: StartBackup | None = None,
+    ) -> None:
+        """`addresses`: each member's peer URL. `state_size`: bytes of the state's files. `quota`: their limit; 0: none.
+
+        `leader_timeout`: a stream that requires a leader ends after this time without one.
+        """
+        self.host: Final = host
+        self.group: Final = group
+        self.addresses: Final = addresses
+        self.request_timeout: Final = request_timeout
+        self.leader_timeout: Final = leader_timeout
+        self.max_request_bytes: Final = max_request_bytes
+        self.max_message_bytes: Final = max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self.max_txn_ops: Final = max_txn_ops
+        self.state_size: Final = state_size
+        self.quota: Final = quota
+        self.max_learners = max_learners
+        self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
+        self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
+        self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
+        self.check_quota: Callable[[int], None] = lambda size: None  # Raises the alarm if these bytes don't fit.
+        self.access: Final = AccessControl(host, group)
+        self.id: Final = host.identity.member
+        self.cluster_id: Final = host.identity.cluster
+        self.pending_calls: Final[dict[PendingCall, Instant]] = {}  # Calls with their deadlines, the earliest first.
+        self.start_backup = start_backup  # None: the data is only in memory.
+        self.keyspaces = keyspaces  # The sharded keyspaces, if this cluster can have any.
+        self.buckets = buckets  # None: this member can't have any.
+        self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
+        self.watch: Watch | None = None  # Set by the Watch service, for the metrics.
+        self.tallies: Final[dict[str, Tally]] = {}
+        self.range_successes: Final = Histogram()  # Durations of local reads.
+        self.range_failures: Final = Histogram()
+        # Runs a callback at the end of this turn, before its sync: see `LoopClock`.
+        self.call_last: Callable[[Callable[[], None]], object] = host.clock.call_soon
+        # The pause that must follow a long range read: see `FairScheduler`.
+        self.pause_after_reads: Callable[[Duration], Duration] = lambda took: 0
+        self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
+        self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
+        self._packer = Packer(self.cluster_id, self.id, self.term)
+        self._leader_required: Final[dict[ServerCall, Callable[[Refusal], None]]] = {}
+        self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
+        self.has_leader = True  # False if none was known for `leader_timeout`.
+        self.large_requests: Final = LargeRequests(self)
+
+    @property
+    def failed(self) -> OstrakaError | None:
+        """The error that ended this member's service, if any."""
+        return self.host.failed
+
+    @property
+    def unready(self) -> str:
+        """The reason why this member does not serve clients yet; "" if it does."""
+        if self.ready:
+            return ""
+        if not self.group.leader:
+            return "this member has no state yet, and waits until it knows a leader"
+        if self.is_learner:
+            return "this member catches up with the others, and waits until the leader lets it vote"
+        return "this member gets its state from the others, or compares it with theirs"
+
+    @property
+    def term(self) -> Epoch:
+        """The term that clients see. It never decreases, since Patroni would take that for a stale member.
+
+        It is never 0, because JSON omits zeros, and PBFT's views begin with 0.
+        """
+        return max(self.group.epoch, self._restored_term) + self.group.certified
+
+    @property
+    def packer(self) -> Packer:
+        """Packs replies with the present term in their headers."""
+        term = self.term
+        if self._packer.term != term:
+            self._packer = Packer(self.cluster_id, self.id, term)
+        return self._packer
+
+    def tally(self, path: str) -> Tally:
+        """The counts of the method with this path."""
+        return self.tallies.setdefault(path, Tally(path, self.unread, self.host.clock))
+
+    @property
+    def is_learner(self) -> bool:
+        """True if this member doesn't vote. Then it refuses most calls, so that clients use other members."""
+        return self.id in self.group.meta.members.learners
+
+    def admission_refusal(self, call: Call, learner: bool = False) -> Refusal | None:
+        """The reason to refuse a call before it is served, or None.
+
+        Refused are all calls during log recovery, calls that require a leader while none is known, and calls to a
+        learner unless `learner` is true.
+        """
+        if self.group.log_damage:
+            return LOG_RECOVERY
+        if not learner and self.is_learner:
+            return NOT_FOR_LEARNERS
+        if call.head.metadata.get("hasleader") == "true" and not self.group.leader:
+            return NO_LEADER
+        return None
+
+    def require_leader(self, call: ServerCall, end: Callable[[Refusal], None]) -> None:
+        """Call `end` if the stream requires a leader, and none was known for `leader_timeout`.
+
+        Call `forget_stream` when the stream ends.
+        """
+        if call.head.metadata.get("hasleader") == "true":
+            self._leader_required[call] = end
+
+    def forget_stream(self, call: ServerCall) -> None:
+        """Stop watching for the leader on behalf of this stream, which has ended."""
+        self._leader_required.pop(call, None)
+
+    def size_in_use(self) -> int:
+        """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
+        keyspaces = self.keyspaces.live_size() if self.keyspaces is not None else 0
+        buckets = self.buckets.live_size() if self.buckets is not None else 0
+        live, store = self.group.live_size() + keyspaces + buckets, self.host.store
+        return store.uncompressed_size(live) + store.unflushed_size() if self.quota else min(self.state_size(), live)
+
+    def reported_size(self) -> int:
+        """etcd's size of the database in bytes, which tools compare with the quota."""
+        return max(self.state_size(), self.size_in_use() if self.quota else 0)
+
+    def measure_quota(self) -> int:
+        """Compute the room in the quota, beside the data and the unanswered calls. Returns the size of the data."""
+        self.host.flusher.commit_tables()
+        used = self.size_in_use()
+        self._admitted = [(call, size) for call, size in self._admitted if not call.over]
+        self._quota_room = self.quota - used - sum([size for _, size in self._admitted])
+        return used
+
+    def lacks_space(self, call: ServerCall, size: int) -> bool:
+        """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
+        if self.quota and not self.full_members:
+            if size > self._quota_room:
+                self.check_quota(size)
+            if size > self._quota_room:
+                return True
+            self._quota_room -= size
+            self._admitted.append((call, size))
+        return bool(self.full_members)
+
+    def capacity(self) -> int:
+        """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""
+        return self.quota or self.state_size() + self.disk_headroom
+
+    def stop(self) -> None:
+        """End all streams and waiting calls that would not end by themselves, since this member is about to stop."""
+        self.is_stopping = True
+        for end in self.on_stop:
+            end()
+
+    def query(self, query: Any) -> Any:
+        """Read the applied state. Return None if it can't be read: then this member stops."""
+        if self.group.has_partial_entry:
+            return None
+        try:
+            return self.group.query(query)
+        except StorageError as failure:
+            self.host.fail(failure)
+            return None
+
+    def count_ranges(self, duration: Duration, succeeded: bool, ranges: int = 1) -> None:
+        """Count the time in which this number of ranges was read from the applied state."""
+        if ranges:
+            durations = self.range_successes if succeeded else self.range_failures
+            durations.observe(duration * 1e-9 / ranges, ranges)
+
+    def refusal(self, error: OstrakaError) -> Refusal:
+        """The refusal that etcd gives for this error."""
+        return refusal_of(error, self.failed)
+
+    def expire_calls(self, now: Instant) -> None:
+        """Refuse the calls whose timeout has passed. Their requests may still be executed."""
+        if self.group.leader:
+            self._leader_seen_at = now
+        self.has_leader = now - self._leader_seen_at < self.leader_timeout
+        if not self.has_leader:
+            for call, end in list(self._leader_required.items()):
+                call.attempt(end, NO_LEADER)
+        self.unread.retry_streams()
+        late = []
+        for waiting, deadline in self.pending_calls.items():
+            if deadline > now:
+                break
+            late.append(waiting)
+        for waiting in late:
+            del self.pending_calls[waiting]
+            waiting.time_out()

@@ -1,0 +1,350 @@
+"""Membership changes of etcd's Cluster service: add, remove, promote and update a member.
+
+Each change begins with a linearizable read of the members. If the checks pass, it proposes a new configuration, on
+condition that the present one is still the one that was read. So two concurrent changes can't undo one another, nor
+evade each other's checks. After the proposal, and after each error that leaves the outcome open, the members are read
+again, until the change is done or the caller has left.
+
+With PBFT, a client must request the same change from f + 1 members. Each of them records the request. If the change is
+not done after some time, it tells the client to ask another member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+from typing import Any, Final
+
+from ostraka.database import error_messages
+from ostraka.database.commands import AddMember, Command, Failure, UpdateMember, decode_reply, encode
+from ostraka.database.members import MembershipStatus, signer_id
+from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
+from ostraka.model.ids import SECOND, Duration, NodeId
+from ostraka.model.requests import KEY_BYTES, Members, Request
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.server.rpc.calls import refusal_of
+from ostraka.server.tasks.member_lifecycle import MembershipView, may_promote, membership_view
+from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.transport.http2.errors import Status
+
+BAD_URLS: Final[Refusal] = (Status.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
+MEMBER_NOT_FOUND: Final[Refusal] = (Status.NOT_FOUND, error_messages.MEMBER_NOT_FOUND.message)
+MEMBER_EXISTS: Final[Refusal] = (Status.FAILED_PRECONDITION, error_messages.MEMBER_EXISTS.message)
+PEER_URLS_EXIST: Final[Refusal] = (Status.FAILED_PRECONDITION, error_messages.PEER_URLS_EXIST.message)
+NOT_ENOUGH_STARTED: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "etcdserver: re-configuration failed due to not enough started members",
+)
+NOT_A_LEARNER: Final[Refusal] = (Status.FAILED_PRECONDITION, "etcdserver: can only promote a learner member")
+LEARNER_NOT_READY: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "etcdserver: can only promote a learner member which is in sync with leader",
+)
+TOO_MANY_LEARNERS: Final[Refusal] = (Status.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster")
+MIN_BYZANTINE_VOTERS: Final = 4
+TOO_FEW_VOTERS: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    f"ostraka: {MIN_BYZANTINE_VOTERS} voters are the fewest of whom one may lie: add another one first",
+)
+NO_KEY: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    "ostraka: members may lie, so a new one needs a key: make it by `ostraka keys add DIR NAME`, and give it to "
+    "`ostraka member add NAME --key KEY`",
+)
+KEY_TAKEN: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: this key is another member's, and whoever has it could speak for both: make one by `ostraka keys add`",
+)
+ASK_ANOTHER_MEMBER: Final[Refusal] = (
+    Status.UNAVAILABLE,
+    "ostraka: members may lie, so more of them than could must be asked for this: ask another one the same, soon",
+)
+UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
+
+HANDOVER_TIMEOUT: Final[Duration] = 4 * SECOND
+"""The time that a removal waits for the member's data of buckets, before it is refused."""
+
+MATCH_RETRIES: Final = 10
+"""With PBFT: the time in which other members must get the same request, in retry intervals."""
+
+Answer = Callable[[Refusal | None], None]
+"""Called at most once: with None when the change is done, or with the refusal."""
+
+
+class MemberChange:
+    """One membership change under way."""
+
+    def __init__(self, host: Host, group: Group, node: NodeId, answer: Answer) -> None:
+        """`node`: the member that is changed."""
+        self.host: Final = host
+        self.group: Final = group
+        self.node: Final = node
+        self.abandoned: Callable[[], bool] = lambda: False  # Returns True once the caller has stopped waiting.
+        self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
+        self.guarded: Callable[[Any], Any] = lambda callback: callback  # See `ServerCall.guarded`.
+        self.retry_interval: Duration = 0  # The time before the members are read again. `begin` sets it.
+        self._answer: Final = answer
+        # The reason why the change must wait; "": there is none.
+        self.obstacle: Callable[[], str] = lambda: ""
+        self._began: Final = host.clock.now()
+        self._attempted = False
+        self._base = Members(())
+
+    # Methods that each kind of change overrides.
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        """The reason to refuse the change with the present members, or None."""
+        raise NotImplementedError
+
+    def is_done(self, view: MembershipView) -> bool:
+        """True if the members are as requested."""
+        raise NotImplementedError
+
+    def target(self, view: MembershipView) -> Members:
+        """The requested configuration, given the present members."""
+        raise NotImplementedError
+
+    def preparation(self) -> Command | None:
+        """The command to execute before the configuration changes, or None."""
+        return None
+
+    # The steps of every change.
+
+    def begin(self, retry_interval: Duration) -> None:
+        """Start the change. `retry_interval`: the time before the members are read again if the outcome is unknown."""
+        self.retry_interval = retry_interval
+        self._read_members()
+
+    def _read_members(self) -> None:
+        if not self.abandoned():
+            self.group.read_index(self.guarded(self._members_read))
+
+    def _members_read(self, error: OstrakaError | None) -> None:
+        if self.abandoned():
+            return
+        if error is not None:
+            self._outcome_unknown(error)
+            return
+        view = membership_view(self.host, self.group)
+        if view is None:
+            self._answer(SERVER_STOPPED)
+        elif not self._attempted and (refused := self.refusal()) is not None:
+            self._answer(refused)
+        elif (self._attempted or (view.certified and self.node in view.addresses)) and self.is_done(view):
+            self._answer(None)
+        elif (refused := self.objection(view)) is not None:
+            self._answer(refused)
+        elif view.configuration.outgoing:
+            self._retry_later()  # The leader ends a joint configuration by itself.
+        elif not self._attempted and (reason := self.obstacle()):
+            if self.host.clock.now() < self._began + HANDOVER_TIMEOUT:
+                self._retry_later()
+            else:
+                self._answer((Status.FAILED_PRECONDITION, f"ostraka: {reason}"))
+        else:
+            self._attempted = True
+            self._base = view.configuration
+            self._prepare(view)
+
+    def _prepare(self, view: MembershipView) -> None:
+        command, target = self.preparation(), self.target(view)
+
+        def prepared(reply: bytes | None, error: OstrakaError | None) -> None:
+            done = None if reply is None else decode_reply(reply)
+            if done == error_messages.MEMBER_EXISTS:
+                self._read_members()  # Another member got the same request, and was faster.
+            elif isinstance(done, Failure):
+                self._answer((done.code, done.message))
+            elif error is not None:
+                self._outcome_unknown(error)
+            else:
+                self._change(target)
+
+        if command is None:
+            self._change(target)
+        else:
+            self.group.propose(Request(encode(command)), self.guarded(prepared))
+
+    def _change(self, target: Members) -> None:
+        if self.group.certified:
+            self.host.clock.call_at(
+                self.host.clock.now() + MATCH_RETRIES * self.retry_interval, self.guarded(self._ask_another_member)
+            )
+        self.group.change_members(target, self.guarded(self._changed), self._base)
+
+    def _ask_another_member(self) -> None:
+        if not self.abandoned():
+            self._answer(ASK_ANOTHER_MEMBER)
+
+    def _changed(self, error: OstrakaError | None) -> None:
+        if error is None:
+            self._read_members()
+        elif isinstance(error, NotCaughtUp):
+            self._answer(LEARNER_NOT_READY)
+        else:
+            self._outcome_unknown(error)
+
+    def _outcome_unknown(self, error: OstrakaError) -> None:
+        """Retry after an error, unless nothing was proposed yet or this node has failed."""
+        assert not isinstance(error, Refused), f"{self.node:x}: no configuration: {error}"
+        if self.abandoned():
+            return
+        failed = self.host.failed
+        if failed is not None:
+            self._answer(None if isinstance(failed, Removed) and self.is_done_by_own_removal() else SERVER_STOPPED)
+        elif self._attempted:
+            self._retry_later()
+        else:
+            self._answer(refusal_of(error, failed))
+
+    def is_done_by_own_removal(self) -> bool:
+        """True if the removal of this node completes the change."""
+        return False
+
+    def _retry_later(self) -> None:
+        self.host.clock.call_at(self.host.clock.now() + self.retry_interval, self.guarded(self._read_members))
+
+
+class MemberAdd(MemberChange):
+    """Add a member. A future voter begins as a learner, and is promoted automatically: see `member_lifecycle`."""
+
+    def __init__(
+        self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...], learner: bool, answer: Answer
+    ) -> None:
+        super().__init__(host, group, node, answer)
+        self.peer_urls: Final = peer_urls
+        self.learner: Final = learner
+        self.max_learners = 1  # Members that will vote once they have caught up don't count.
+        self.is_strict = True  # True if the connected voters must be a majority even with the new member. (etcd)
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        if self.node in view.configuration.everyone():
+            return MEMBER_EXISTS
+        if not view.certified and any(node not in view.addresses for node in view.configuration.everyone()):
+            return UNHEALTHY  # A new cluster has not recorded all addresses yet.
+        if any(
+            place.status is MembershipStatus.MEMBER and set(place.peer_urls) & set(self.peer_urls)
+            for place in view.addresses.values()
+        ):
+            return PEER_URLS_EXIST
+        if self.is_strict and not self._attempted:
+            if not self.learner and not may_add_voter(view.voters, view.started):
+                return NOT_ENOUGH_STARTED
+            if not may_add_voter(view.configuration.voters, self.host.connected | {self.host.identity.member}):
+                return UNHEALTHY
+        learners = [node for node in view.configuration.learners if not view.is_future_voter(node)]
+        return TOO_MANY_LEARNERS if self.learner and len(learners) >= self.max_learners else None
+
+    def is_done(self, view: MembershipView) -> bool:
+        return self.node in view.configuration.everyone()
+
+    def preparation(self) -> Command:
+        return AddMember(self.node, self.peer_urls, not self.learner)
+
+    def target(self, view: MembershipView) -> Members:
+        now = view.configuration
+        return Members(now.voters, tuple(sorted({*now.learners, self.node})))
+
+
+class MemberAddWithKey(MemberAdd):
+    """Add a member with its public key to a PBFT cluster. It is a learner until an operator promotes it."""
+
+    def __init__(self, host: Host, group: Group, peer_urls: tuple[str, ...], key: bytes, answer: Answer) -> None:
+        """`key`: the new member's public key."""
+        super().__init__(host, group, signer_id(peer_urls, key), peer_urls, True, answer)
+        self.key: Final = key
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        if len(self.key) != KEY_BYTES:
+            return NO_KEY
+        taken = any(key == self.key and node != self.node for node, key in view.configuration.keys)
+        return KEY_TAKEN if taken else super().objection(view)
+
+    def preparation(self) -> Command:
+        return AddMember(self.node, self.peer_urls, False, self.key)
+
+    def target(self, view: MembershipView) -> Members:
+        now = super().target(view)
+        return Members(now.voters, now.learners, keys=tuple(sorted({*view.configuration.keys, (self.node, self.key)})))
+
+
+class MemberRemove(MemberChange):
+    """Remove a member. Its id is never used again."""
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        if self.node not in view.configuration.everyone():
+            return MEMBER_NOT_FOUND
+        if self.node in view.configuration.learners:
+            return None
+        if view.certified and len(view.configuration.voters) == MIN_BYZANTINE_VOTERS:
+            return TOO_FEW_VOTERS
+        if not may_remove_voter(view, self.node):
+            return NOT_ENOUGH_STARTED
+        there = self.host.connected | {self.host.identity.member}
+        return None if self.node not in there or leaves_a_quorum(view, self.node, there) else UNHEALTHY
+
+    def is_done(self, view: MembershipView) -> bool:
+        return self.node not in view.configuration.everyone()
+
+    def target(self, view: MembershipView) -> Members:
+        return view.without(self.node)
+
+    def is_done_by_own_removal(self) -> bool:
+        return self.node == self.host.identity.member
+
+
+class MemberPromote(MemberChange):
+    """Make a learner a voter."""
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        if self.node not in view.configuration.everyone():
+            return MEMBER_NOT_FOUND
+        if self.node not in view.configuration.learners:
+            return NOT_A_LEARNER
+        if self.node not in view.started:
+            return LEARNER_NOT_READY
+        return None if may_promote(view, self.node) else NOT_ENOUGH_STARTED
+
+    def is_done(self, view: MembershipView) -> bool:
+        return self.node in view.configuration.voters
+
+    def target(self, view: MembershipView) -> Members:
+        return view.with_voter(self.node)
+
+
+class MemberUpdate(MemberChange):
+    """Change a member's peer URLs. The configuration stays the same."""
+
+    def __init__(self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...], answer: Answer) -> None:
+        super().__init__(host, group, node, answer)
+        self.peer_urls: Final = peer_urls
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        return None if self.node in view.configuration.everyone() else MEMBER_NOT_FOUND
+
+    def is_done(self, view: MembershipView) -> bool:
+        place = view.addresses.get(self.node)
+        return place is not None and place.peer_urls == self.peer_urls
+
+    def preparation(self) -> Command:
+        return UpdateMember(self.node, self.peer_urls)
+
+    def target(self, view: MembershipView) -> Members:
+        return view.configuration
+
+
+def may_add_voter(voters: tuple[NodeId, ...], running: AbstractSet[NodeId]) -> bool:
+    """True if the running voters would still be a majority. A single member may always get a second one. (etcd)"""
+    count = len(set(voters) & running)
+    return (len(voters), count) == (1, 1) or count >= (len(voters) + 1) // 2 + 1
+
+
+def may_remove_voter(view: MembershipView, node: NodeId) -> bool:
+    """True if voters remain, and a quorum of them has been started. (etcd)"""
+    return view.quorum({*view.configuration.voters} - {node})(view.started)
+
+
+def leaves_a_quorum(view: MembershipView, node: NodeId, reachable: AbstractSet[NodeId]) -> bool:
+    """True if the reachable members are still a quorum without this voter. (etcd)"""
+    return view.quorum({*view.configuration.voters} - {node})(reachable)

@@ -1,0 +1,223 @@
+"""The Snapshot method of etcd's Maintenance service: it streams a backup of this member's state to the client.
+
+The backup includes everything that this member had applied when the call came. Another process creates it, and the
+member forwards the data. With a slow client, the member also reads from that process more slowly (flow control).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from ostraka.api import etcd
+from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
+from ostraka.backup.bbolt import size_of
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.ids import SECOND, Duration
+from ostraka.server.rpc.calls import Tally, parse_request, refuse
+from ostraka.server.rpc.keyspace_calls import ShardedHandler
+from ostraka.server.rpc.member import Member
+from ostraka.sharding.commands import Snapshot
+from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.server import Router, ServerCall
+
+if TYPE_CHECKING:
+    from ostraka.node.keyspaces.sharded import OpenKeyspace
+
+MAX_CONCURRENT_SNAPSHOTS: Final = 2
+"""Maximum number of simultaneous calls. Each has a process, which keeps the files of its backup on the disk."""
+
+MAX_UNREAD_BYTES: Final = 1 << 20
+"""Maximum number of unsent bytes. Above it, no more data is read from the process."""
+
+MIN_MESSAGE_BYTES: Final = 256 << 10
+"""Minimum size of the data in a message, except the last one. Each message takes time from other clients."""
+
+IDLE_TIMEOUT: Final[Duration] = 60 * SECOND
+"""Time after which a call is ended if the client reads no data."""
+
+_SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
+_NOT_HERE: Final = (Status.UNIMPLEMENTED, "ostraka: this member has its data only in memory, so it can't save a backup")
+
+log = logging.getLogger("ostraka.server")
+
+
+class Source(Protocol):
+    """A running backup."""
+
+    def pause(self) -> None: ...
+    def resume(self) -> None: ...
+    def stop(self) -> None: ...
+
+
+class StartBackup(Protocol):
+    """Starts a backup of the flushed state."""
+
+    def __call__(
+        self, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
+    ) -> Source:
+        """`on_end` gets the reason if the backup has failed, else "".
+
+        `keyspace`: the ledger and the revision of a sharded keyspace; empty: the default one.
+        """
+
+
+class Snapshots:
+    """The Snapshot method of one member."""
+
+    def __init__(self, member: Member) -> None:
+        self.member: Final = member
+        self.tally: Final[Tally] = member.tally(_SNAPSHOT)
+        self.running: Final[set[_Stream]] = set()
+        member.on_stop.append(self._stop)
+
+    def register(self, router: Router) -> None:
+        router.unary(_SNAPSHOT, self.snapshot)
+
+    def handlers(self) -> dict[str, ShardedHandler]:
+        """The handler of the method for sharded keyspaces, by its path."""
+        return {_SNAPSHOT: self.of_keyspace}
+
+    def snapshot(self, call: ServerCall, message: bytes) -> None:
+        """Stream a backup."""
+        if parse_request(self.member, self.tally, call, etcd.SnapshotRequest, message, learner=True) is not None:
+            self._begin(call)
+
+    def of_keyspace(self, keyspace: OpenKeyspace, call: ServerCall, message: bytes) -> None:
+        """Stream a backup of a sharded keyspace, at one revision of all its groups."""
+        if parse_request(self.member, self.tally, call, etcd.SnapshotRequest, message) is None:
+            return
+
+        def complete(snapshot: Snapshot | None, error: OstrakaError | None) -> None:
+            if call.over:
+                return
+            if snapshot is None:
+                assert error is not None, "there must be a snapshot or an error"
+                refuse(call, self.tally, self.member.refusal(error))
+            else:
+                self._begin(call, (keyspace.keyspace.ledger, snapshot.timestamp))
+
+        keyspace.run(keyspace.gateway.complete_snapshot(), call.guarded(complete), call.abort)
+
+    def _begin(self, call: ServerCall, keyspace: Sequence[int] = ()) -> None:
+        if self.member.start_backup is None:
+            refuse(call, self.tally, _NOT_HERE)
+        elif len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
+            refuse(call, self.tally, TOO_MANY_REQUESTS)
+        else:
+            start = self.member.start_backup
+            if keyspace:
+                _Stream(self, call, partial(start, keyspace=keyspace), ()).begin()
+            else:
+                _Stream(self, call, start, left_out(self.member)).begin()
+
+    def _stop(self) -> None:
+        for stream in list(self.running):
+            stream.end(SERVER_STOPPED)
+
+
+def left_out(member: Member) -> tuple[tuple[str, str], ...]:
+    """The metadata with the sharded keyspaces and buckets, which a backup of the default keyspace does not contain."""
+    keyspaces = ", ".join([each.name for each in member.keyspaces.known()]) if member.keyspaces else ""
+    buckets = ", ".join([each.name for each in member.buckets.known().buckets]) if member.buckets else ""
+    return tuple([pair for pair in ((LEFT_OUT, keyspaces), (LEFT_OUT_BUCKETS, buckets)) if pair[1]])
+
+
+class _Stream:
+    """One Snapshot call."""
+
+    def __init__(
+        self,
+        snapshots: Snapshots,
+        call: ServerCall,
+        start: Callable[[Callable[[bytes], None], Callable[[str], None]], Source],
+        left_out: tuple[tuple[str, str], ...],
+    ) -> None:
+        """`left_out`: the metadata with what the backup does not contain."""
+        self._left_out: Final = left_out
+        self._snapshots: Final = snapshots
+        self._clock: Final = snapshots.member.host.clock
+        self._call: Final = call
+        self._start: Final = start
+        self._source: Source | None = None
+        self._unsent: Final = bytearray()  # Data of the next message.
+        self._remaining: int | None = None  # Bytes of the file that were not sent yet. None: its size is not known yet.
+        self._paused = False
+        self._moved_at = self._clock.now()  # The last time when the client took data, or none was waiting.
+
+    def begin(self) -> None:
+        """Flush the table, since the other process reads its files."""
+        self._snapshots.running.add(self)
+        self._call.on_cancel = self._cancelled
+        try:
+            self._snapshots.member.host.flusher.flush(self._call.guarded(self._flushed))
+        except StorageError as failure:
+            self._snapshots.member.host.fail(failure)
+            self.end(SERVER_STOPPED)
+
+    def end(self, refusal: Refusal | None) -> None:
+        """End the call, and release the data."""
+        if self not in self._snapshots.running:
+            return
+        self._snapshots.running.remove(self)
+        if self._source is not None:
+            self._source.stop()
+        if refusal is None:
+            self._snapshots.tally.handled[0] += 1
+            self._call.finish(trailers=self._left_out)
+        else:
+            refuse(self._call, self._snapshots.tally, refusal)
+
+    def _cancelled(self) -> None:
+        self.end((Status.CANCELLED, "context canceled"))
+
+    def _flushed(self) -> None:
+        if self in self._snapshots.running:
+            self._source = self._start(self._call.guarded(self._received), self._call.guarded(self._ended))
+            self._check_progress()
+
+    def _received(self, data: bytes) -> None:
+        self._unsent.extend(data)
+        if len(self._unsent) >= MIN_MESSAGE_BYTES:
+            self._send()
+
+    def _send(self) -> None:
+        data = bytes(self._unsent)
+        self._unsent.clear()
+        if self._remaining is None:
+            self._remaining = size_of(data)
+        call = self._call
+        self._remaining = max(self._remaining - len(data), 0)
+        call.send(etcd.SnapshotResponse(remaining_bytes=self._remaining, blob=data).SerializeToString())
+        if call.unsent > MAX_UNREAD_BYTES and self._source is not None:
+            self._paused = True
+            self._source.pause()
+            call.on_drained = self._drained
+
+    def _drained(self) -> None:
+        self._moved_at = self._clock.now()
+        if self._paused and self._source is not None:
+            self._paused = False
+            self._source.resume()
+
+    def _ended(self, failure: str) -> None:
+        if failure:
+            log.warning("a backup for a client failed: %s", failure)
+        elif self._unsent:
+            self._send()
+        self.end((Status.INTERNAL, f"ostraka: the backup failed: {failure}") if failure else None)
+
+    def _check_progress(self) -> None:
+        """End the call if the client takes no more data."""
+        if self not in self._snapshots.running:
+            return
+        now = self._clock.now()
+        if not self._paused:
+            self._moved_at = now
+        if now - self._moved_at >= IDLE_TIMEOUT:
+            self.end((Status.DEADLINE_EXCEEDED, "ostraka: backup aborted: the client has read no data for a minute"))
+        else:
+            self._clock.call_at(now + IDLE_TIMEOUT // 10, self._call.guarded(self._check_progress))

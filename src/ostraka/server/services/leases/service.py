@@ -1,0 +1,200 @@
+"""etcd's Lease service.
+
+Departs: LeaseKeepAlive and LeaseTimeToLive are ordered like writes, so every member gives the same answer: see
+`database.lease` and `lease_renewals`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.api.packing import Packer, varint
+from ostraka.database.commands import (
+    Command,
+    LeaseGrant,
+    LeaseId,
+    LeaseList,
+    LeaseRevoke,
+    LeaseRevoked,
+    LeaseTimeToLive,
+    ListLeases,
+)
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import SECOND, Dice
+from ostraka.server.rpc.calls import command_handler, linearizable_handler, parse_message, refuse
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.leases.renewals import LeaseRenewals
+from ostraka.translation.leases import grant_response, time_to_live_response
+from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.server import Router, ServerCall
+
+PATH: Final = "/etcdserverpb.Lease/"
+MAX_PENDING_KEEP_ALIVES: Final = 1000
+"""Maximum number of unanswered keep-alives of one stream. At this number, the server stops reading the stream."""
+MAX_UNREAD_BYTES: Final = 64 << 10
+"""Maximum unread bytes of one stream. Above it, the server stops reading the stream."""
+
+
+class Lease:
+    """The Lease service of one member."""
+
+    def __init__(self, member: Member) -> None:
+        self.member: Final = member
+        self.keep_alives: Final = member.tally(f"{PATH}LeaseKeepAlive")
+        self.renewals: Final = LeaseRenewals(member.host, member.group, member.request_timeout)
+        self.streams: Final[dict[KeepAlives, None]] = {}
+        # As in etcd, one and a half election timeouts in whole seconds. `leader_timeout` is three election timeouts.
+        self._min_ttl: Final = -(-member.leader_timeout // (2 * SECOND))
+        member.on_stop.append(self._stop)
+
+    def register(self, router: Router) -> None:
+        member = self.member
+        router.unary(
+            f"{PATH}LeaseGrant",
+            command_handler(member, f"{PATH}LeaseGrant", etcd.LeaseGrantRequest, self._grant, grant_response),
+        )
+        router.unary(
+            f"{PATH}LeaseRevoke",
+            command_handler(member, f"{PATH}LeaseRevoke", etcd.LeaseRevokeRequest, _revoke, _revoked),
+        )
+        router.unary(
+            f"{PATH}LeaseTimeToLive",
+            command_handler(
+                member, f"{PATH}LeaseTimeToLive", etcd.LeaseTimeToLiveRequest, _time_to_live, time_to_live_response
+            ),
+        )
+        router.unary(
+            f"{PATH}LeaseLeases",
+            linearizable_handler(member, f"{PATH}LeaseLeases", etcd.LeaseLeasesRequest, self._leases),
+        )
+        router.stream(f"{PATH}LeaseKeepAlive", self.keep_alive)
+
+    def keep_alive(self, call: ServerCall) -> KeepAlives:
+        """Serve a new stream of keep-alives."""
+        self.keep_alives.started += 1
+        stream = KeepAlives(self, call)
+        refusal = self.member.admission_refusal(call)
+        if refusal is not None:
+            stream.end(refusal)
+        else:
+            self.streams[stream] = None
+            self.member.require_leader(call, stream.end)
+        return stream
+
+    def _grant(self, ask: Any) -> Command:
+        return LeaseGrant(ask.ID or new_id(self.member.host.dice), max(ask.TTL, self._min_ttl))
+
+    def _leases(self, call: ServerCall, ask: Any) -> bytes | Refusal:
+        found: LeaseList | None = self.member.query(ListLeases())
+        if found is None:
+            return SERVER_STOPPED
+        access = self.member.access
+        if access.enabled and (refusal := access.leases_refusal(call, found.ids)) is not None:
+            return refusal
+        response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
+        return self.member.packer.header(found.revision) + bytes(response.SerializeToString())
+
+    def _stop(self) -> None:
+        for stream in list(self.streams):
+            stream.end(SERVER_STOPPED)
+
+
+class KeepAlives:
+    """One client's stream of keep-alives. Implements `Receiver`.
+
+    The answers for different leases may have another order than the requests.
+    """
+
+    def __init__(self, service: Lease, call: ServerCall) -> None:
+        self._service: Final = service
+        self._member: Final = service.member
+        self._call: Final = call
+        self._pending = 0
+        self._half_closed = False
+        self._ended = False
+
+    def on_message(self, message: bytes) -> None:
+        """Renew a lease."""
+        ask = parse_message(etcd.LeaseKeepAliveRequest, message, self.end)
+        if ask is None:
+            return
+        access = self._member.access
+        if access.enabled and (refusal := access.command_refusal(self._call, LeaseRevoke(ask.ID))) is not None:
+            self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
+            return
+        self._pending += 1
+        self._service.renewals.renew(ask.ID, self._call.guarded(self._renewed))
+        if self._is_full():
+            self._call.pause()
+
+    def on_half_close(self) -> None:
+        """End the stream after the open keep-alives are answered, since the client sends no more."""
+        self._half_closed = True
+        self._finish_if_done()
+
+    def on_cancel(self) -> None:
+        """Close the stream, since the client is gone."""
+        if not self._ended:
+            self._service.keep_alives.handled[Status.CANCELLED] += 1
+            self._close()
+
+    def on_drained(self) -> None:
+        """Read further keep-alives, since the client has read all answers."""
+        self._go_on()
+
+    def end(self, refusal: Refusal) -> None:
+        """End the stream with this error."""
+        if not self._ended:
+            refuse(self._call, self._service.keep_alives, refusal)
+            self._close()
+
+    def _renewed(self, lease: LeaseId, revision: int, ttl: int, error: OstrakaError | None) -> None:
+        self._pending -= 1
+        if self._ended:
+            return
+        if error is not None:
+            self.end(self._member.refusal(error))
+            return
+        packed = b"\x10" + varint(lease) if lease else b""
+        self._call.send(self._member.packer.header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
+        self._go_on()
+
+    def _go_on(self) -> None:
+        if not self._is_full():
+            self._call.resume()
+        self._finish_if_done()
+
+    def _is_full(self) -> bool:
+        return self._pending >= MAX_PENDING_KEEP_ALIVES or self._call.unsent > MAX_UNREAD_BYTES
+
+    def _finish_if_done(self) -> None:
+        if self._half_closed and not self._pending and not self._ended:
+            self._service.keep_alives.handled[Status.OK] += 1
+            self._call.finish()
+            self._close()
+
+    def _close(self) -> None:
+        self._ended = True
+        self._service.streams.pop(self, None)
+        self._member.forget_stream(self._call)
+
+
+def new_id(dice: Dice) -> LeaseId:
+    """A new lease id: 63 random bits, not 0, so that it is unique."""
+    while not (drawn := dice.getrandbits(63)):
+        pass
+    return drawn
+
+
+def _revoke(ask: Any) -> Command:
+    return LeaseRevoke(ask.ID)
+
+
+def _revoked(packer: Packer, done: LeaseRevoked, ask: LeaseRevoke) -> bytes:
+    return packer.header(done.revision)
+
+
+def _time_to_live(ask: Any) -> Command:
+    return LeaseTimeToLive(ask.ID, ask.keys)

@@ -1,0 +1,261 @@
+"""etcd's Election service: the owner of a name is its leader (see `lock_queue`), and can proclaim a value.
+
+A leader's `rev` is its fencing token, which is also in the trailer, as for a lock. As in etcd, a refusal by the
+database ends with the status Unknown and the database's text.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ostraka.api.packing import Packer
+from ostraka.api.services import METHODS
+from ostraka.database.commands import KeyValue, RangeDone
+from ostraka.database.users import NOBODY, Caller
+from ostraka.errors import OstrakaError
+from ostraka.model.machine import Change, Outcome
+from ostraka.model.requests import Entry
+from ostraka.server.rpc.calls import command_handler, linearizable_handler, parse_message, parse_request, refuse
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.locks.lock_queue import LockCall, LockQueue, LockWaiter
+from ostraka.server.services.locks.queue_index import ByQueue
+from ostraka.translation.elections import (
+    CAMPAIGN,
+    LEADER,
+    OBSERVE,
+    PROCLAIM,
+    RESIGN,
+    leader_or_refusal,
+    leader_response,
+    proclaim_command,
+    proclaim_response,
+    resign_command,
+    resign_response,
+)
+from ostraka.translation.locks import owner_query, queue_range
+from ostraka.translation.refusals import SERVER_STOPPED, TOO_LARGE, TOO_MANY_REQUESTS, Refusal
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.server import Router, ServerCall
+
+MAX_UNREAD_BYTES: Final = 1 << 20
+"""Maximum unread bytes of an observer. Above it, leaders are skipped; the latest is sent once all bytes are read."""
+
+
+class Election:
+    """The Election service of one member."""
+
+    def __init__(self, member: Member, queue: LockQueue) -> None:
+        self.member: Final = member
+        self.queue: Final = queue
+        self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()
+        member.group.observers.append(self._applied)
+        member.group.on_installed.append(self._installed)
+        member.access.on_change.append(self._permissions_changed)
+        member.on_stop.append(self._stop)
+
+    def register(self, router: Router) -> None:
+        member, unknown = self.member, Status.UNKNOWN
+        router.unary(CAMPAIGN, self.campaign)
+        router.unary(
+            PROCLAIM,
+            command_handler(member, PROCLAIM, METHODS[PROCLAIM].request, proclaim_command, proclaim_response, unknown),
+        )
+        router.unary(
+            RESIGN, command_handler(member, RESIGN, METHODS[RESIGN].request, resign_command, resign_response, unknown)
+        )
+        router.unary(LEADER, linearizable_handler(member, LEADER, METHODS[LEADER].request, self._leader))
+        router.stream(OBSERVE, self.observe)
+
+    def campaign(self, call: ServerCall, message: bytes) -> None:
+        """Campaign for leadership. The call is answered when the caller leads."""
+        tally = self.member.tally(CAMPAIGN)
+        ask = parse_request(self.member, tally, call, METHODS[CAMPAIGN].request, message)
+        if ask is None:
+            return
+        if len(message) > self.member.max_request_bytes:
+            refuse(call, tally, TOO_LARGE)
+            return
+
+        def elected(packer: Packer, waiter: LockWaiter) -> bytes:
+            response = METHODS[CAMPAIGN].response()
+            leader = response.leader
+            leader.name, leader.key, leader.rev, leader.lease = ask.name, waiter.key, waiter.token, waiter.lease
+            return packer.header(waiter.put_revision) + bytes(response.SerializeToString())
+
+        LockCall(self.member, self.queue, tally, call, elected).acquire(ask.name, ask.lease, ask.value)
+
+    def observe(self, call: ServerCall) -> Observer:
+        """Serve a stream that sends the present leader, and all later ones."""
+        self.member.tally(OBSERVE).started += 1
+        observer = Observer(self, call)
+        refusal = self.member.admission_refusal(call)
+        if refusal is not None:
+            observer.end(refusal)
+        else:
+            self.member.require_leader(call, observer.end)
+        return observer
+
+    def find_leader(self, name: bytes) -> RangeDone | None:
+        """The leader's key in the local state; None if this member has failed."""
+        found: RangeDone | None = self.member.query(owner_query(name))
+        return found
+
+    def _leader(self, call: ServerCall, ask: Any) -> bytes | Refusal:
+        refusal = self.member.access.read_refusal(call, *queue_range(ask.name))
+        if refusal is not None:
+            return Status.UNKNOWN, refusal[1]
+        found = self.find_leader(ask.name)
+        if found is None:
+            return SERVER_STOPPED
+        return leader_or_refusal(self.member.packer, found, ask)
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        if not self.observers:
+            return
+        touched: dict[Observer, None] = {}
+        for change in outcome.changes:
+            for observers in self.observers.containing(change.key):
+                for observer in list(observers):
+                    observer.call.attempt(observer.on_change, change)
+                    touched[observer] = None
+        for observer in touched:
+            observer.call.attempt(observer.read_leader_if_needed)
+
+    def _installed(self) -> None:
+        for observers in list(self.observers):
+            for observer in list(observers):
+                observer.call.attempt(observer.read_leader)
+
+    def _permissions_changed(self) -> None:
+        """End the streams whose users have lost the permission to read the election."""
+        for observers in list(self.observers):
+            for observer in list(observers):
+                observer.call.attempt(observer.end_if_refused)
+
+    def _stop(self) -> None:
+        for observers in list(self.observers):
+            for observer in list(observers):
+                observer.end(SERVER_STOPPED)
+
+
+class Observer:
+    """One client's stream, which gets each leader, and each value that a leader proclaims. Implements `Receiver`.
+
+    A client that doesn't read may miss values in between, but never the last one.
+    """
+
+    def __init__(self, service: Election, call: ServerCall) -> None:
+        self._service: Final = service
+        self.call: Final = call
+        self._name: bytes | None = None
+        self._user = NOBODY
+        self._leader = b""  # The leader's key; empty if there is no leader.
+        self._last_sent: tuple[bytes, int] = b"", 0  # The key and revision that were sent last.
+        self._seen_revision = 0  # Changes up to this revision are known.
+        self._must_read = False  # True if the leader is gone, or a change was skipped.
+        self._ended = False
+
+    def on_message(self, message: bytes) -> None:
+        """Begin to observe the name in the client's first message."""
+        ask = parse_message(METHODS[OBSERVE].request, message, self.end)
+        if ask is None:
+            return
+        if self._name is None:
+            if not self._service.queue.reserve(self.call, len(ask.name)):
+                self.end(TOO_MANY_REQUESTS)
+                return
+            self._name = ask.name
+            user = self._service.member.access.identify_for_long(self.call)
+            if isinstance(user, Caller):
+                self._user = user
+                self._service.member.group.read_index(self.call.guarded(self._readable))
+            else:
+                self.end((Status.UNKNOWN, user[1]))
+
+    def on_half_close(self) -> None:
+        """End the stream with an error if the client named nothing to observe."""
+        if self._name is None:
+            self.end((Status.INTERNAL, "a name to observe is expected, and there was none"))
+
+    def on_cancel(self) -> None:
+        """Close the stream, since the client is gone."""
+        if not self._ended:
+            self._service.member.tally(OBSERVE).handled[Status.CANCELLED] += 1
+            self._close()
+
+    def on_drained(self) -> None:
+        """Send the latest leader if one was skipped, since the client has read everything."""
+        self.read_leader_if_needed()
+
+    def end(self, refusal: Refusal) -> None:
+        """End the stream with this error."""
+        if not self._ended:
+            refuse(self.call, self._service.member.tally(OBSERVE), refusal)
+            self._close()
+
+    def on_change(self, change: Change) -> None:
+        """Handle a change of one of the name's keys: the leader may be gone, or have a new value."""
+        if self._must_read or change.revision <= self._seen_revision:
+            return
+        if change.new is None:
+            self._must_read = change.key == self._leader
+        elif self._leader in (b"", change.key):
+            self._send(change.revision, change.new)
+
+    def read_leader_if_needed(self) -> None:
+        """Read the leader again if the changes of an entry require it."""
+        if self._must_read:
+            self.read_leader()
+
+    def read_leader(self) -> None:
+        """Read the present leader from the local state, and send it."""
+        if self._ended or self._name is None or self.call.unsent > MAX_UNREAD_BYTES:
+            return
+        found = self._service.find_leader(self._name)
+        if found is None:
+            self.end(SERVER_STOPPED)
+            return
+        self._must_read, self._seen_revision, self._leader = False, found.revision, b""
+        for pair in found.kvs:
+            self._send(found.revision, pair)
+
+    def _readable(self, error: OstrakaError | None) -> None:
+        if self._ended:
+            return
+        if error is not None:
+            self.end(self._service.member.refusal(error))
+            return
+        assert self._name is not None, "it was asked for"
+        self._service.observers.setdefault(self._name, {})[self] = None
+        self.end_if_refused()
+        self.read_leader()
+
+    def end_if_refused(self) -> None:
+        """End the stream if its user lacks the permission to read the election."""
+        assert self._name is not None, "only streams with a name are observers"
+        refusal = self._service.member.access.read_refusal_now(self._user, *queue_range(self._name))
+        if refusal is not None:
+            self.end((Status.UNKNOWN, refusal[1]))
+
+    def _send(self, revision: int, pair: KeyValue) -> None:
+        self._leader = pair.key
+        if self.call.unsent > MAX_UNREAD_BYTES:
+            self._must_read = True
+        elif (pair.key, pair.mod_revision) != self._last_sent:
+            member, size = self._service.member, len(pair.key) + len(pair.value)
+            if not member.unread.admit_message(self.call, size, self.on_drained):
+                self._must_read = True
+                return
+            self._last_sent = pair.key, pair.mod_revision
+            self.call.send(leader_response(member.packer, revision, pair))
+            if self.call.unsent:
+                member.unread.total += size
+
+    def _close(self) -> None:
+        self._ended = True
+        self._service.member.forget_stream(self.call)
+        self._service.queue.release(self.call)
+        if self._name is not None and (observers := self._service.observers.get(self._name)) is not None:
+            observers.pop(self, None)
+            if not observers:
+                self._service.observers.remove(self._name)

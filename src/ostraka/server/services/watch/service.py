@@ -1,0 +1,440 @@
+"""etcd's Watch service: each stream of a client carries many watches.
+
+`database.watch` decides which watch gets which events. This module serves the streams: it parses the clients' requests,
+and packs events once for all watches that get the same ones. Events are sent in turns of the loop, a bounded number in
+each, so that other requests are served in between, however many watches there are. A stream that its client doesn't
+read holds a bounded number of bytes.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.api.packing import (
+    CANCELED,
+    CREATED,
+    pack_delete_event,
+    pack_put_event,
+    pack_watch_id,
+    split_watch_response,
+    varint,
+)
+from ostraka.database.commands import (
+    DatabaseStatus,
+    HistoryPage,
+    KeyValue,
+    RaiseRevision,
+    Range,
+    RangeDone,
+    ReadHistory,
+    ReadStatus,
+)
+from ostraka.database.mvcc import OPEN_END, UNREAD
+from ostraka.database.users import Caller
+from ostraka.database.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
+from ostraka.database.watch_index import Interval, interval_of
+from ostraka.model.ids import MILLISECOND, Duration, roll
+from ostraka.model.machine import Change, Outcome
+from ostraka.model.requests import Entry
+from ostraka.node.clock import Timer
+from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
+from ostraka.server.rpc.calls import abort_all, parse_message, refuse
+from ostraka.server.rpc.member import Member
+from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.server import Router, ServerCall
+
+PATH: Final = "/etcdserverpb.Watch/Watch"
+MAX_QUEUED_RESPONSE_BYTES: Final = 4 << 20
+"""Size in bytes above which a response is sent only if the client has read all earlier ones."""
+MIN_PROGRESS_INTERVAL: Final[Duration] = 100 * MILLISECOND
+"""The shortest interval of progress notifications, as in etcd."""
+
+MAX_WATCH_BYTES: Final = 256 << 20
+"""Maximum memory of all watches of a member, in bytes: enough for 250,000 watches, unless their keys are long."""
+WATCH_OVERHEAD_BYTES: Final = 1 << 10
+"""Bytes of memory for one watch, without its keys."""
+TOO_MANY_WATCHES: Final = (
+    f"ostraka: the watches of this member take {MAX_WATCH_BYTES >> 20} MiB: watch ranges in the place of single keys"
+)
+PREVIOUS_TOO_LARGE: Final = "ostraka: revision {} has more than 64 MiB of previous values: watch it without prev_kv"
+
+
+class Watch:
+    """The Watch service of one member, with all its streams and watches."""
+
+    def __init__(self, member: Member, progress_interval: Duration, limits: WatchLimits | None = None) -> None:
+        self.member: Final = member
+        self.tally: Final = member.tally(PATH)
+        self.keyspace = ""  # The name of a sharded keyspace; "": the default one.
+        self.progress_interval: Final = max(progress_interval, MIN_PROGRESS_INTERVAL)
+        self.streams: Final[dict[WatchStream, None]] = {}
+        self.limits: Final = limits or WatchLimits()
+        self.watchers: Final = Watchers(self, self._revision(), self.limits)
+        self.events_sent = 0  # Events sent so far.
+        self.watch_bytes = 0  # Memory of all watches, in bytes.
+        self._turn_is_due = False
+        self._observe()
+        member.access.on_change.append(self._permissions_changed)
+        member.on_stop.append(self._stop)
+
+    def _observe(self) -> None:
+        """Pass all changes of the state to `watchers` from now on."""
+        self.member.watch = self
+        self.member.group.observers.append(self._applied)
+        self.member.group.on_installed.append(self._installed)
+
+    @property
+    def newest_revision(self) -> int:
+        """The revision after which a watch begins if its client names none."""
+        return self.watchers.revision
+
+    def register(self, router: Router) -> None:
+        router.stream(PATH, self.open)
+
+    def open(self, call: ServerCall) -> WatchStream:
+        """Serve a new stream."""
+        return self.begin(WatchStream(self, call), call)
+
+    def begin(self, stream: WatchStream, call: ServerCall) -> WatchStream:
+        """Serve this stream, unless the member refuses calls now."""
+        self.tally.started += 1
+        refusal = self.member.admission_refusal(call)
+        if refusal is not None:
+            stream.end(refusal)
+        else:
+            self.streams[stream] = None
+            self.member.require_leader(call, stream.end)
+        return stream
+
+    def schedule(self) -> None:
+        """Send events at the end of this turn, if there are any."""
+        if not self._turn_is_due and not self.watchers.idle:
+            self._turn_is_due = True
+            self.member.call_last(self._turn)
+
+    def _turn(self) -> None:
+        self._turn_is_due = False
+        try:
+            if self.member.failed is None and self.watchers.turn():
+                self.schedule()
+        except Exception as error:  # noqa: BLE001
+            self._abort_streams(error)
+
+    def _abort_streams(self, error: Exception) -> None:
+        """Any watch may have missed events after an unexpected error, so all streams end. Clients resume them."""
+        abort_all([stream.call for stream in self.streams], error)
+        self.watchers.replace_state(self._revision())
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        if outcome.changes:
+            try:
+                self.watchers.add_changes(outcome.changes)
+            except Exception as error:  # noqa: BLE001
+                self._abort_streams(error)
+            self.schedule()
+        if outcome.notices and any(isinstance(each, RaiseRevision) for each in outcome.notices):
+            self._installed()  # The revision has risen without a change.
+
+    def _installed(self) -> None:
+        self.watchers.replace_state(self._revision())
+        self.schedule()
+
+    def _permissions_changed(self) -> None:
+        """Cancel the watches whose users have lost the permission, before further events are sent."""
+        for stream in list(self.streams):
+            stream.call.attempt(stream.cancel_forbidden_watches)
+
+    def _stop(self) -> None:
+        self._end_streams(SERVER_STOPPED)
+
+    def _end_streams(self, refusal: Refusal) -> None:
+        for stream in list(self.streams):
+            stream.end(refusal)
+
+    def close(self, refusal: Refusal) -> None:
+        """End all streams with this error. The service is not used afterwards."""
+        self._end_streams(refusal)
+        if self._stop in self.member.on_stop:  # Otherwise, the service is already closed.
+            self.member.access.on_change.remove(self._permissions_changed)
+            self.member.on_stop.remove(self._stop)
+
+    def _revision(self) -> int:
+        overview: DatabaseStatus | None = self.member.query(ReadStatus())
+        return 0 if overview is None else overview.revision
+
+    # Reading the history: the interface `database.watch.HistoryReader`.
+
+    def read_history(self, first: int) -> HistoryPage | None:
+        """Read a page of changes from this revision on. Return None if the state can't be read."""
+        past: HistoryPage | None = self.member.query(
+            ReadHistory(first, self.limits.history_changes, self.limits.batch_bytes)
+        )
+        return past
+
+    def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
+        """The key before this revision; None if it did not exist, or if that revision is compacted."""
+        found = self.member.query(Range(key, revision=revision - 1))
+        return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None
+
+
+class StreamWatch(Watcher):
+    """One watch of a stream."""
+
+    __slots__ = ("fragment", "id", "notify", "quiet", "size", "user")
+
+    def __init__(
+        self,
+        number: int,
+        interval: Interval,
+        view: EventFilter,
+        start: int,
+        revision: int,
+        stream: WatchStream,
+        ask: Any,
+        size: int,
+        user: Caller,
+    ) -> None:
+        super().__init__(interval, view, start, revision, stream)
+        self.user: Final = user
+        self.size: Final = size  # Memory of this watch, in bytes.
+        self.id: Final = number
+        self.fragment: Final[bool] = ask.fragment  # True if large responses may be sent in parts.
+        self.notify: Final[bool] = ask.progress_notify
+        self.quiet = True  # True if the watch got no event since the last progress check.
+
+
+class WatchStream:
+    """One client's stream. Implements `Receiver` for the client's requests, and `Sink` for events of the watches."""
+
+    def __init__(self, service: Watch, call: ServerCall) -> None:
+        self.watches: Final[dict[int, StreamWatch]] = {}
+        self._service: Final = service
+        self._watchers: Final = service.watchers
+        self._member: Final = service.member
+        self.call: Final = call
+        self._next_id = 0
+        self._timer: Timer | None = None
+        self._ended = False
+
+    # The client's requests.
+
+    def on_message(self, message: bytes) -> None:
+        """Handle a request. An empty one is ignored, as in etcd."""
+        ask = parse_message(etcd.WatchRequest, message, self.end)
+        if ask is None:
+            return
+        match ask.WhichOneof("request_union"):
+            case "create_request":
+                self._create(ask.create_request)
+            case "cancel_request":
+                self._cancel(ask.cancel_request.watch_id)
+            case "progress_request":
+                self._watchers.request_progress(
+                    self, self.watches.values(), self, partial(self.call.attempt, self._send_progress, ALL_WATCHES)
+                )
+                self._service.schedule()
+            case _:
+                return
+        if self.full:
+            self.call.pause()  # The client sends requests, but does not read the responses.
+
+    def on_half_close(self) -> None:
+        """Keep the watches: the client sends no more requests, but still receives events."""
+
+    def on_cancel(self) -> None:
+        """End the watches, since the client is gone."""
+        self._service.tally.handled[Status.CANCELLED] += 1
+        self._close()
+
+    def on_drained(self) -> None:
+        """Continue with events and requests, since the client has read everything."""
+        self._watchers.resume(self)
+        self._service.schedule()
+        self.call.resume()
+
+    def end(self, refusal: Refusal) -> None:
+        """End the stream with this error."""
+        if not self._ended:
+            refuse(self.call, self._service.tally, refusal)
+            self._close()
+
+    def _close(self) -> None:
+        self._ended = True
+        self._service.streams.pop(self, None)
+        self._member.forget_stream(self.call)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._watchers.cancel_progress(self)
+        for watch in list(self.watches.values()):
+            self._remove_watch(watch)
+
+    def _create(self, ask: Any) -> None:
+        revision = self._service.newest_revision
+        number = ask.watch_id
+        access = self._member.access
+        user = access.identify_for_long(self.call)
+        if isinstance(user, Caller):
+            user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._service.keyspace) or user
+        if not isinstance(user, Caller):
+            self._refuse(cancel_reason(user))
+            return
+        objection = watch_error(ask, self.watches)
+        if objection is not None:
+            self._refuse(objection)
+            return
+        size = WATCH_OVERHEAD_BYTES + len(ask.key) + len(ask.range_end)
+        if self._service.watch_bytes + size > MAX_WATCH_BYTES:
+            self._refuse(TOO_MANY_WATCHES)
+            return
+        if not number:
+            while self._next_id in self.watches:
+                self._next_id += 1
+            number = self._next_id
+            self._next_id += 1
+        kinds = etcd.WatchCreateRequest
+        view = EventFilter(kinds.NOPUT not in ask.filters, kinds.NODELETE not in ask.filters, ask.prev_kv)
+        interval = interval_of(ask.key, ask.range_end)
+        watch = StreamWatch(number, interval, view, ask.start_revision, revision, self, ask, size, user)
+        self._send(self._member.packer.header(revision) + pack_watch_id(number) + CREATED)
+        if self._ended:
+            return
+        self.watches[number] = watch
+        self._service.watch_bytes += size
+        self._watchers.add(watch)
+        if watch.notify and self._timer is None:
+            self._schedule_progress()
+        self._service.schedule()
+
+    def _refuse(self, reason: str) -> None:
+        """Answer that the watch was created and canceled at once, as etcd does."""
+        self._send(refused_watch(self._member.packer.header(self._watchers.revision), reason))
+
+    def _cancel(self, number: int) -> None:
+        watch = self.watches.get(number)
+        if watch is not None:
+            self._remove_watch(watch)
+            self._send(self._member.packer.header(self._watchers.revision) + pack_watch_id(number) + CANCELED)
+
+    def cancel_forbidden_watches(self) -> None:
+        """Cancel the watches whose users have lost the permission to read their range."""
+        refusal_now = self._member.access.read_refusal_now
+        for watch in list(self.watches.values()):
+            start, stop = watch.interval
+            end = OPEN_END if stop is None else stop
+            refusal = None if watch.ended else refusal_now(watch.user, start, end, self._service.keyspace)
+            if refusal is not None:
+                self._cancel_with(watch, cancel_reason(refusal))
+
+    def _cancel_with(self, watch: StreamWatch, reason: str) -> None:
+        self._remove_watch(watch)
+        self._send(canceled_watch(self._member.packer.header(self._watchers.revision), watch.id, reason))
+
+    def _remove_watch(self, watch: StreamWatch) -> None:
+        if self.watches.pop(watch.id, None) is not None:
+            self._service.watch_bytes -= watch.size
+        self._watchers.remove(watch)
+        self._watchers.cancel_progress(watch)
+
+    def _send(self, message: bytes) -> None:
+        self.call.send(self.wrap(message))
+
+    def wrap(self, message: bytes) -> bytes:
+        """The bytes to send for this message. A signed stream adds a signature."""
+        return message
+
+    # Sending events: the interface `database.watch.Sink`.
+
+    @property
+    def full(self) -> bool:
+        """True if the client must read before it gets more events.
+
+        If all clients together have too many unread bytes, every stream with unread bytes counts as full.
+        """
+        unsent = self.call.unsent
+        return unsent > self._service.limits.stream_bytes or (
+            unsent > 0 and self._member.unread.total > MAX_UNREAD_TOTAL
+        )
+
+    def deliver(self, watcher: Watcher, batch: ChangeBatch) -> int | None:
+        """Send changes to a watch. Return the number of bytes, or None if the client must read first."""
+        assert isinstance(watcher, StreamWatch), "a stream gets events only for its own watches"
+        try:
+            return self._send_events(watcher, batch)
+        except Exception as error:  # noqa: BLE001
+            self.call.abort(error)
+            return 0
+
+    def _send_events(self, watcher: StreamWatch, batch: ChangeBatch) -> int | None:
+        view, call = watcher.filter, self.call
+        made = batch.packed.get(view)
+        if made is None:
+            if view.prev_kv and any(change.old is UNREAD for change in view.select(batch.changes)):
+                self._cancel_with(watcher, PREVIOUS_TOO_LARGE.format(batch.changes[-1].revision))
+                return 0
+            events = b"".join(_events(batch, view))
+            made = batch.packed[view] = self._member.packer.header(batch.revision), events
+        header, packed = made
+        if not packed:
+            return 0
+        start = header + pack_watch_id(watcher.id)
+        size = len(start) + len(packed)
+        if call.unsent and (self.full or size > MAX_QUEUED_RESPONSE_BYTES):
+            return None
+        if not self._member.unread.admit_message(call, size, self.on_drained):
+            return None
+        watcher.quiet = False
+        self._service.events_sent += len(batch.changes)
+        if watcher.fragment and size >= self._member.max_message_bytes:
+            parts = split_watch_response(start, _events(batch, view), self._member.max_message_bytes)
+            call.send_all([self.wrap(part) for part in parts])
+        else:
+            call.send(self.wrap(start + packed))
+        if call.unsent:
+            self._member.unread.total += size
+        return size
+
+    def compacted(self, watcher: Watcher, revision: int) -> None:
+        """Tell the client that a watch has ended, because it needs a compacted revision.
+
+        As in etcd, the header has no revision, and the watch keeps its id until the client cancels it.
+        """
+        assert isinstance(watcher, StreamWatch), "a stream gets events only for its own watches"
+        self._watchers.cancel_progress(watcher)
+        header = self._member.packer.header(0)
+        self._send(header + pack_watch_id(watcher.id) + CANCELED + b"(" + varint(revision))
+
+    # Progress notifications.
+
+    def _send_progress(self, number: int, revision: int) -> None:
+        self._send(self._member.packer.header(revision) + pack_watch_id(number))
+
+    def _schedule_progress(self) -> None:
+        host, every = self._member.host, self._service.progress_interval
+        self._timer = host.clock.call_at(
+            host.clock.now() + every + roll(host.dice, max(1, every // 10)), self.call.guarded(self._notify_progress)
+        )
+
+    def _notify_progress(self) -> None:
+        """Notify the watches that got no event since the last progress check."""
+        self._schedule_progress()
+        for watch in self.watches.values():
+            if watch.notify and watch.quiet and not watch.ended:
+                send = partial(self.call.attempt, self._send_progress, watch.id)
+                self._watchers.request_progress(watch, (watch,), self, send)
+            watch.quiet = True
+        self._service.schedule()
+
+
+def _events(batch: ChangeBatch, view: EventFilter) -> list[bytes]:
+    return [_event(change, view.prev_kv) for change in view.select(batch.changes)]
+
+
+def _event(change: Change, prev_kv: bool) -> bytes:
+    old = change.old if prev_kv else None
+    if change.new is None:
+        return pack_delete_event(change.key, change.revision, old)
+    return pack_put_event(change.new, old)

@@ -1,0 +1,96 @@
+"""etcd's Watch service on sharded keyspaces. It differs from `watch` in the source of the changes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ostraka.database.commands import HistoryPage, KeyValue
+from ostraka.errors import StorageError
+from ostraka.model.ids import Duration
+from ostraka.model.machine import Change
+from ostraka.node.keyspaces.change_feed import ChangeFeed
+from ostraka.server.rpc.keyspace_calls import clock_of
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.watch.service import Watch
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.server import Receiver, ServerCall
+
+if TYPE_CHECKING:
+    from ostraka.node.keyspaces.sharded import OpenKeyspace
+
+
+class ShardedWatches:
+    """The Watch service for the sharded keyspaces of one member."""
+
+    def __init__(self, member: Member, progress_interval: Duration) -> None:
+        self._member: Final = member
+        self._progress_interval: Final = progress_interval
+        self._watches: Final[dict[str, ShardedWatch]] = {}  # By keyspace. Each is created for its first stream.
+
+    def open(self, keyspace: OpenKeyspace, call: ServerCall) -> Receiver:
+        """Serve a new stream."""
+        name = keyspace.keyspace.name
+        if name not in self._watches:
+            self._watches[name] = ShardedWatch(self._member, keyspace, self._progress_interval)
+            keyspace.on_deleted.append(partial(self._end, name))
+        return self._watches[name].open(call)
+
+    def _end(self, name: str) -> None:
+        """End all watches of a deleted keyspace."""
+        self._watches.pop(name).close((Status.NOT_FOUND, f"ostraka: the keyspace {name} was deleted"))
+
+
+class ShardedWatch(Watch):
+    """The watches of one keyspace."""
+
+    def __init__(self, member: Member, keyspace: OpenKeyspace, progress_interval: Duration) -> None:
+        self._keyspace: Final = keyspace
+        self._feed: ChangeFeed
+        super().__init__(member, progress_interval)
+        self.keyspace = keyspace.keyspace.name
+
+    def _observe(self) -> None:
+        keyspace, member = self._keyspace, self.member
+        self._feed = ChangeFeed(
+            member.host.clock,
+            keyspace.keyspace,
+            keyspace.groups,
+            self._publish,
+            self._restart,
+            lambda: member.access.state.version,
+        )
+
+    def _revision(self) -> int:
+        return 0  # `ChangeFeed` calls `_restart` as soon as it knows more.
+
+    @property
+    def newest_revision(self) -> int:
+        return clock_of(self._keyspace)
+
+    def _permissions_changed(self) -> None:
+        super()._permissions_changed()
+        self._feed.advance()  # Changes may have waited for the new permissions.
+
+    def _publish(self, changes: Sequence[Change], revision: int) -> None:
+        self.watchers.add_changes(changes)
+        self.watchers.revision = revision
+        self.schedule()
+
+    def _restart(self, revision: int) -> None:
+        self.watchers.replace_state(revision)
+        self.schedule()
+
+    def read_history(self, first: int) -> HistoryPage | None:
+        try:
+            page = self._feed.read_history(first, self.limits.history_changes, self.limits.batch_bytes)
+        except StorageError as failure:
+            self.member.host.fail(failure)
+            return None
+        if first == 1 and page is not None and page.compact_revision == self._keyspace.first_revision:
+            return HistoryPage([], page.compact_revision - 1, -1)  # It wants the whole history, which begins there.
+        return page
+
+    def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
+        return self._feed.previous_value(key, revision)

@@ -1,0 +1,1 @@
+"""Background tasks of a member, one file each."""

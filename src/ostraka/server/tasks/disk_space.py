@@ -1,0 +1,314 @@
+"""Monitoring of disk space: a member raises etcd's alarm NOSPACE when its disk is full, and clears it later.
+
+The alarm is an entry in the log. While it is raised, all members refuse requests that need more space, so that
+deletions and compactions can still be written. Each member also keeps a reserve file without contents, in case another
+program fills its disk. A member deletes the file if it starts on a full disk, or if the disk has no room to compact
+deleted data. It creates the file again when there is space.
+
+On a volume below 1 GiB, all sizes here are smaller in proportion (`volume_scale`), and so are those of the log and of
+the table's files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from ostraka.database.alarms import AlarmKind
+from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep, encode
+from ostraka.errors import OstrakaError, Overloaded, StorageError
+from ostraka.model.ids import SECOND, Duration
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Request
+from ostraka.server.rpc.member import Member
+from ostraka.storage.log.wal import NEW_SEGMENT
+
+MIN_FREE_BYTES: Final = 96 << 20
+"""Free bytes below which a disk counts as full: a flush of the table must still fit."""
+RECOVERED_FREE_BYTES: Final = 128 << 20
+"""Free bytes above which a full disk counts as recovered."""
+RESERVE_BYTES: Final = 96 << 20
+"""Size of the reserve file in bytes. A starting member needs this space to flush the entries that it replays."""
+RESERVE_FILE: Final = "reserve"
+FULL_SCALE_BYTES: Final = 1 << 30
+"""Volume size in bytes below which the sizes above are reduced."""
+CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two regular checks.
+MIN_CHECK_INTERVAL: Final[Duration] = SECOND // 50  # The same on small volumes, which fill sooner.
+_ZEROS: Final = bytes(1 << 20)
+_CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
+_CHECKS_PER_QUOTA: Final = 16  # The same for the quota.
+_QUOTA_RECOVERY_RATIO: Final = 0.9  # Fraction of the quota below which a member has space again.
+_FLUSHES_PER_QUOTA: Final = 16  # Unflushed data includes overwritten rows. So only this part of the quota may wait.
+
+log = logging.getLogger("ostraka.server")
+
+
+class Reserves:
+    """The reserve files of a member, one on each of its disks."""
+
+    def __init__(self, directories: Iterable[Path] = (), run: Callable[[Callable[[], None]], None] = lambda job: None):
+        """`run` runs a job on the disk's thread."""
+        self._directories: Final = tuple(directories)
+        self._run: Final = run
+
+    def exist(self) -> bool:
+        return all((directory / RESERVE_FILE).exists() for directory in self._directories)
+
+    def keep(self) -> None:
+        for directory in self._directories:
+            self._run(partial(keep_reserve, directory))
+
+    def release(self) -> None:
+        for directory in self._directories:
+            self._run(partial(release_reserve, directory))
+
+
+class DiskSpaceMonitor:
+    """Watches the disk space and the quota of one member."""
+
+    def __init__(
+        self,
+        member: Member,
+        free: Callable[[], int],
+        reserves: Reserves,
+        scale: float = 1.0,
+    ) -> None:
+        """`free`: the free bytes of the disk, without those that compactions need.
+
+        `scale`: the volume's `volume_scale`.
+        """
+        self._min_free: Final = int(MIN_FREE_BYTES * scale)
+        self._recovered_free: Final = int(RECOVERED_FREE_BYTES * scale)
+        self._reserve: Final = int(RESERVE_BYTES * scale)
+        self._interval: Final[Duration] = CHECK_INTERVAL if scale == 1 else MIN_CHECK_INTERVAL
+        self._member: Final = member
+        self._free: Final = free
+        self._reserves: Final = reserves
+        self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
+        self._alarm_pending = False
+        self._must_return_space = False  # True from the time when the disk was full until the files are compacted.
+        self._compacted = 0  # The last compaction of the history that the files' compaction includes.
+        self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
+        self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
+        self._flushing = False
+        self._sweeping = False  # True while a `Sweep` is proposed.
+
+    def start(self) -> None:
+        """Start the regular checks. They stop when the host stops."""
+        self._member.group.observers.append(self._applied)
+        self._member.check_quota = self._check_request
+        self._check_regularly()
+
+    def _check_regularly(self) -> None:
+        host = self._member.host
+        if not host.stopped:
+            host.clock.call_at(host.clock.now() + self._interval, self._check_regularly)
+            self._check()
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
+        size, limit = entry.size(), self._min_free // _CHECKS_PER_MIN_FREE
+        if quota := self._member.quota:  # Other members admit writes, too, and `ignore_value` repeats a whole value.
+            size = max(size, sum([len(each.new.value) for each in outcome.changes if each.new is not None]))
+            limit = min(limit, quota // _CHECKS_PER_QUOTA)
+        self._applied_bytes += size
+        if self._applied_bytes > limit:
+            self._applied_bytes = 0
+            self._member.host.clock.call_soon(self._check)
+
+    def _check_request(self, size: int) -> None:
+        """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""
+        used = self._member.measure_quota()
+        if used + size > self._member.quota:
+            self._refused = size, used
+            self._check()
+
+    def _check(self) -> None:
+        """Update the alarm and the reserve."""
+        member = self._member
+        overview: DatabaseStatus | None = None if member.host.stopped else member.query(ReadStatus())
+        if overview is None:
+            return
+        full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
+        member.disk_headroom = max(self._free() - self._min_free, 0)
+        said = member.id in overview.full_members
+        if self._was_raised and not said:  # A client may have cleared it.
+            self._refused = 0, 0
+        self._was_raised = said
+        reason = self._why_full(said)
+        # This member refuses puts at once. The others do so when they have applied the alarm.
+        member.full_members = full if overview.puts_refused else (member.id,) if reason and not said else ()
+        self._must_return_space = self._must_return_space or reason != ""
+        if overview.full_members and overview.is_sweeping and member.group.role == "leader" and not self._sweeping:
+            self._sweep()
+        if self._must_return_space:
+            compacted, is_sweeping = self._compaction(overview)
+            if compacted != self._compacted and not is_sweeping:
+                self._return_space(compacted)
+        if not reason and self._free() >= self._recovered_free + self._reserve:
+            self._reserves.keep()
+        if bool(reason) != said and not self._alarm_pending:
+            self._alarm_pending = True
+            log.warning("%s", reason or "there is disk space again: puts are accepted")
+            member.group.propose(Request(encode(Alarm(member.id, bool(reason)))), self._answered)
+
+    def _sweep(self) -> None:
+        """Remove all compacted rows of the history now. Otherwise each write removes some of them."""
+        self._sweeping = True
+        self._member.group.propose(Request(encode(Sweep())), self._swept)
+
+    def _swept(self, reply: bytes | None, error: OstrakaError | None) -> None:
+        self._sweeping = False
+        overview: DatabaseStatus | None = None if self._member.host.stopped else self._member.query(ReadStatus())
+        if overview is not None and overview.is_sweeping and error is None:
+            self._sweep()
+
+    def _compaction(self, overview: DatabaseStatus) -> tuple[int, bool]:
+        """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
+        keyspaces = self._member.keyspaces
+        others = [each.compaction() for each in keyspaces.open()] if keyspaces is not None else []
+        return (
+            max(overview.compact_revision, 0) + sum(revision for revision, _ in others),
+            overview.is_sweeping or any(is_sweeping for _, is_sweeping in others),
+        )
+
+    def _return_space(self, compacted: int) -> None:
+        """Compact the table's files after the history was compacted. RocksDB alone would do it much later.
+
+        If there is too little room, the reserve is released, and the next check tries again.
+        """
+        host, before = self._member.host, self._compacted
+
+        def done(failure: OstrakaError | None) -> None:
+            if isinstance(failure, StorageError):
+                host.fail(failure)
+            elif failure is not None:
+                self._compacted, self._must_return_space = before, True
+                self._make_room()
+
+        try:
+            host.flusher.compact(done)
+            self._compacted, self._must_return_space = compacted, False
+        except Overloaded:
+            self._make_room()
+
+    def _make_room(self) -> None:
+        """Release the reserve for a compaction if the disk is full."""
+        if self._free() < self._recovered_free:
+            self._reserves.release()
+
+    def _why_full(self, was_full: bool) -> str:
+        """The reason why there is no space, or "". `was_full`: there was none before."""
+        free, quota = self._free(), self._member.quota
+        needed = self._min_free
+        if was_full:  # Puts must not use the space of a reserve that was released.
+            needed = self._recovered_free + (0 if self._reserves.exist() else self._reserve)
+        if free < needed:
+            recovered = max(self._recovered_free, needed) >> 20
+            return f"the disk has {max(free, 0) >> 20} MiB left: puts are refused until it has {recovered} MiB"
+        used = self._measure_quota() if quota else 0
+        wanted = self._refused[0]
+        if used + wanted > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
+            request = f", a request needs {wanted} more" if wanted else ""
+            return (
+                f"the data takes {used} bytes{request}, and --quota-backend-bytes is {quota}: puts are refused until "
+                "keys are deleted, the history is compacted, and members are defragmented"
+            )
+        return ""
+
+    def _measure_quota(self) -> int:
+        """Update the room in the quota. Returns the size of the data."""
+        member, host = self._member, self._member.host
+        used = member.measure_quota()
+        if used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Space was freed.
+            self._refused = 0, 0
+        if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:
+            self._flushing = True
+            host.attempt(partial(host.flusher.flush, self._flushed))
+        return used
+
+    def _flushed(self) -> None:
+        self._flushing = False
+
+    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
+        """Allow the next alarm. If this one failed, the next check raises it again."""
+        self._alarm_pending = False
+        if error is None:
+            self._member.host.clock.call_soon(self._check)
+
+
+def free_bytes(directory: Path) -> int:
+    """Free bytes in the file system of this directory, for this user."""
+    found = os.statvfs(directory)
+    return found.f_bavail * found.f_frsize
+
+
+def volume_bytes(directory: Path) -> int:
+    """Size of the volume of this directory."""
+    found = os.statvfs(directory)
+    return found.f_blocks * found.f_frsize
+
+
+def volume_scale(directory: Path) -> float:
+    """The factor for all sizes on the volume of this directory: 1 from `FULL_SCALE_BYTES` on, and less below."""
+    return min(1.0, volume_bytes(directory) / FULL_SCALE_BYTES)
+
+
+def _reserve_bytes(directory: Path) -> int:
+    return int(RESERVE_BYTES * volume_scale(directory))
+
+
+def keep_reserve(directory: Path) -> None:
+    """Create the reserve file if it doesn't exist."""
+    path, size = directory / RESERVE_FILE, _reserve_bytes(directory)
+    if path.exists():
+        return
+    try:
+        with path.open("xb") as file:
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(file.fileno(), 0, size)
+            else:
+                for _ in range(0, size, len(_ZEROS)):
+                    file.write(_ZEROS)
+    except OSError:  # The next check tries again. A member can work without the file.
+        release_reserve(directory)
+
+
+def release_reserve(directory: Path) -> None:
+    """Delete the reserve file, so that its space can be used."""
+    with contextlib.suppress(OSError):
+        (directory / RESERVE_FILE).unlink()
+
+
+def release_reserve_if_full(directory: Path) -> None:
+    """Delete the reserve file if the disk is full. A member calls this when it starts."""
+    path = directory / RESERVE_FILE
+    if path.exists() and free_bytes(directory) < _reserve_bytes(directory):
+        free = free_bytes(directory) >> 20
+        log.warning("the disk of %s has %d MiB left: the reserve file is deleted", directory, free)
+        path.unlink()
+
+
+def wait_for_space(directory: Path, sleep: Callable[[float], None] = time.sleep) -> None:
+    """Wait until there is enough space to start.
+
+    The space of the reserve file counts as free, and so does that of the log's spare file, because a starting member
+    deletes both.
+    """
+    paths, needed = (directory / RESERVE_FILE, directory / NEW_SEGMENT), _reserve_bytes(directory)
+    logged = False
+    while free_bytes(directory) + sum(path.stat().st_size for path in paths if path.exists()) < needed:
+        if not logged:
+            log.critical(
+                "this member waits until the disk of %s has %d MiB free: delete other files there, or enlarge the disk",
+                directory,
+                needed >> 20,
+            )
+            logged = True
+        sleep(1.0)

@@ -1,0 +1,354 @@
+"""The life cycle of members: registration, promotion and removal, and the addresses of all members.
+
+The first members record the addresses of all of them, and each member registers itself. The leader promotes a future
+voter once it has caught up. A removed member stops. This module uses neither asyncio nor threads, since the simulator
+runs it, too.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import msgspec
+
+from ostraka.backup.revisions import next_revision
+from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
+from ostraka.database import error_messages
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    VERSION_11,
+    AwaitsRevision,
+    ClusterVersion,
+    DatabaseStatus,
+    Done,
+    Failure,
+    InitialMembers,
+    ListKeyspaces,
+    ListMembers,
+    MemberInfo,
+    MemberVersion,
+    Publish,
+    RaiseRevision,
+    ReadStatus,
+    Registration,
+    Reply,
+    UpdateMember,
+    decode_reply,
+    encode,
+)
+from ostraka.database.commands import KnownMembers as Known
+from ostraka.database.members import MemberAddress, MembershipStatus
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.engine import Settings
+from ostraka.model.ids import Duration, NodeId
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Members, Request
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.recovery.probation import Probation
+from ostraka.storage.birth_record import Birth
+from ostraka.transport.urls import with_tls
+
+log = logging.getLogger("ostraka.server")
+
+
+class MembershipView(msgspec.Struct, frozen=True):
+    """The members in the applied state of one node."""
+
+    configuration: Members
+    addresses: dict[NodeId, MemberAddress]
+    registrations: dict[NodeId, Registration]
+    versions: dict[NodeId, int]  # Command versions; members with version 1 are missing.
+    certified: bool = False  # True if members may lie.
+
+    @property
+    def started(self) -> frozenset[NodeId]:
+        """The members that have ever registered. (etcd: those with a name)"""
+        return frozenset(self.registrations)
+
+    @property
+    def voters(self) -> tuple[NodeId, ...]:
+        """The voters and the future voters, which are voters from the beginning in etcd."""
+        return tuple(sorted({*self.configuration.voters, *filter(self.awaits_vote, self.configuration.learners)}))
+
+    def awaits_vote(self, node: NodeId) -> bool:
+        """True if the member is a future voter that was not promoted yet."""
+        return node in self.configuration.learners and self.is_future_voter(node)
+
+    def is_future_voter(self, node: NodeId) -> bool:
+        """True if the member was added to vote once it has caught up."""
+        place = self.addresses.get(node)
+        return place is not None and place.promote
+
+    def quorum(self, voters: Iterable[NodeId]) -> Quorum:
+        """The quorums of these voters."""
+        return byzantine(voters) if self.certified else majority(voters)
+
+    def with_voter(self, node: NodeId) -> Members:
+        """The configuration with this member as a voter."""
+        learners = tuple(each for each in self.configuration.learners if each != node)
+        voters = tuple(sorted({*self.configuration.voters, node}))
+        return Members(voters, learners, keys=self.configuration.keys)
+
+    def without(self, node: NodeId) -> Members:
+        """The configuration without this member."""
+        now = self.configuration
+        voters, learners = (tuple(each for each in ids if each != node) for ids in (now.voters, now.learners))
+        return Members(voters, learners, keys=tuple(pair for pair in now.keys if pair[0] != node))
+
+
+def membership_view(host: Host, group: Group) -> MembershipView | None:
+    """The members in the local state; None if it can't be read, which ends this node."""
+    try:
+        known: Known = group.query(ListMembers())
+    except StorageError as failure:
+        host.fail(failure)
+        return None
+    registrations = {each.member.id: each for each in known.registrations}
+    return MembershipView(
+        group.meta.members, dict(known.addresses), registrations, dict(known.versions), group.certified
+    )
+
+
+def may_promote(view: MembershipView, node: NodeId) -> bool:
+    """True if the started members would still be a quorum of the voters. (etcd: strict reconfiguration check)"""
+    return view.quorum({*view.configuration.voters, node})(view.started)
+
+
+def was_removed(host: Host, group: Group, node: NodeId) -> bool:
+    """True if this member was removed, also from all groups of keyspaces: until then they may need its vote.
+
+    Where members may lie, it votes until its removal is certain. There, an initial member has no record until it
+    registers. If it was removed before, its absence is the proof.
+    """
+    view = membership_view(host, group)
+    if view is None or (group.certified and node in group.status().members.everyone()):
+        return False
+    if not all(is_outside(host, each, node) for each in host.groups.values() if each is not group):
+        return False
+    if not all(each in host.groups for keyspace in group.query(ListKeyspaces()) for each in keyspace.groups):
+        return False  # This node does not know the members of these groups yet.
+    place = view.addresses.get(node)
+    if place is None:
+        return group.certified and node in group.initial_members
+    return place.status is MembershipStatus.REMOVED
+
+
+def is_outside(host: Host, group: Group, node: NodeId) -> bool:
+    """True if this node takes part in a group, and the other one does not."""
+    everyone = group.status().everyone
+    return node not in everyone and (
+        node == host.identity.member or (host.identity.member in everyone and group.leader != 0)
+    )
+
+
+def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
+    """The error if another disk is registered for this member; "" if it is this one, or none.
+
+    A member's first disk is its only one: with another disk, it has lost its votes and acknowledgements.
+    """
+    view = membership_view(host, group)
+    known = None if view is None else view.registrations.get(node)
+    if known is None or known.disk == disk:
+        return ""
+    return (
+        f"member {node:x} comes with disk {disk:x}, and disk {known.disk:x} is registered for it, with its votes "
+        "and its log: give it back its own data directory, or, if that is lost, remove the member and add it "
+        "anew"
+    )
+
+
+def has_registered_disk(host: Host, group: Group) -> bool:
+    """True if the local state has this member's registration, with its present disk."""
+    view = membership_view(host, group)
+    known = None if view is None else view.registrations.get(host.identity.member)
+    return known is not None and known.disk == host.identity.disk
+
+
+class MemberLifecycle:
+    """Registers this node, and as the leader promotes and upgrades the members of its group."""
+
+    def __init__(
+        self,
+        host: Host,
+        group: Group,
+        birth: Birth,
+        info: MemberInfo,
+        settings: Settings,
+        version: int = COMMAND_VERSION,
+        on_registered: Callable[[Failure | None], None] = lambda refused: None,
+    ) -> None:
+        """`info`: the data that this member registers. `version`: the command version that it supports.
+
+        `on_registered` is called once: with None, or with the reason why the registration was refused.
+        """
+        self._version: Final = version
+        self.host: Final = host
+        self.group: Final = group
+        self.on_registered: Final = on_registered
+        # Returns True once this member's recorded http:// URLs may be replaced by its advertised https:// URLs.
+        self.has_only_tls: Callable[[], bool] = lambda: False
+        self._birth: Final = birth
+        self._peer_urls: Final = info.peer_urls
+        self._announcement: Final = encode(Publish(info, host.identity.disk))
+        self._is_registered = False  # True once the registration was accepted or refused.
+        self._settings: Final = settings
+        self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
+        self._request_pending = False  # True while a proposal is under way.
+        self._has_warned = False  # True after a failed change of the table's format.
+        self._addresses: dict[NodeId, str] = {node: urls[0] for node, urls in birth.peer_urls.items() if urls}
+        host.links.address_of = self._address_of
+        host.links.check_disk = self._check_disk
+        self._start_probation()
+        group.notice_observers.append(self._applied)
+
+    def _start_probation(self) -> None:
+        """Put a member with an empty disk on probation, since the disk may have replaced the registered one.
+
+        A member that knows of the registered disk refuses the new one. So this member does not vote or acknowledge
+        anything until enough members have accepted it to elect a leader with it. If a quorum knows of another disk,
+        that never happens. The first members of a new cluster wait no longer than for an election. Where members may
+        lie, at least one honest member must have checked the disk.
+        """
+        status, first = self.group.status(), self._birth.voters
+        blank = status.epoch == 0 and status.last == self._birth.index and not status.recovering_log
+        if blank and self.host.identity.member in first and len(first) > 1:
+            own_id, (proven, _) = self.host.identity.member, phases(first, self._settings.phase2_quorum)
+            if self.group.certified:
+                self.host.links.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
+            else:
+                self.host.links.probation = Probation(own_id, proven)
+
+    def _check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
+        """Compare a member's disk with the registered one, by a linearizable read."""
+
+        def ready(error: OstrakaError | None) -> None:
+            if error is None and not self.host.stopped:
+                answer(disk_conflict(self.host, self.group, member, disk))
+
+        self.group.read_index(ready)
+
+    def start(self) -> None:
+        """Check the members now, and then in each interval."""
+        if self.host.stopped:
+            return
+        self.host.clock.call_at(self.host.clock.now() + self._interval, self.start)
+        self.host.links.ask_to_check_disk()
+        self._look()
+
+    def announce_version(self) -> None:
+        """Announce this member's version at once, instead of at the next regular look."""
+        self._look()
+
+    def _use_newest_format(self) -> None:
+        """Change the table's format. If this fails, for example on a full disk, the next check tries again."""
+        try:
+            self.host.store.use_newest_format()
+        except StorageError as error:
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning(
+                    "the table keeps its older format, so puts may be slower: %s; "
+                    "correct the cause, and then restart this member",
+                    error,
+                )
+
+    def _look(self) -> None:
+        view = membership_view(self.host, self.group)
+        if view is None or self._leave_if_removed(view) or self._request_pending:
+            return
+        if self.group.query(ReadStatus()).cluster_version >= VERSION_11:
+            self._use_newest_format()
+        speaks_for = (self.host.identity.member,) if self.group.certified else self._birth.voters
+        if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
+            peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)
+            self._propose(encode(InitialMembers(peers)), lambda reply: self._look())
+        elif not self._is_registered and self.group.query(AwaitsRevision()):  # Clients are served only afterwards.
+            revision = next_revision(self.group.query(ReadStatus()).revision)
+            self._propose(encode(RaiseRevision(revision)), lambda reply: self._look())
+        elif not self._is_registered:
+            self._propose(self._announcement, self._registration_answered)
+        elif self._may_record_tls(view):
+            self._propose(encode(UpdateMember(self.host.identity.member, self._peer_urls)), lambda reply: None)
+        elif self.group.certified:
+            return  # Operators promote members where some may lie.
+        elif view.versions.get(self.host.identity.member, 1) != self._version:
+            self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._version_answered)
+        elif self.group.role == "leader" and not self._raise_cluster_version(view):
+            self._promote(view)
+
+    def _may_record_tls(self, view: MembershipView) -> bool:
+        place = view.addresses.get(self.host.identity.member)
+        recorded, advertised = set(() if place is None else place.peer_urls), set(self._peer_urls)
+        return recorded != advertised and set(map(with_tls, recorded)) == advertised and self.has_only_tls()
+
+    def _propose(self, command: bytes, executed: Callable[[Reply], None]) -> None:
+        def answer(reply: bytes | None, error: OstrakaError | None) -> None:
+            self._request_pending = False
+            if reply is not None and not self.host.stopped:
+                executed(decode_reply(reply))
+
+        self._request_pending = True
+        self.group.propose(Request(command), answer)
+
+    def _registration_answered(self, reply: Reply) -> None:
+        self._is_registered = True
+        self.group.read_waiters.is_behind = False  # All entries from before this start precede the registration.
+        if reply == error_messages.REMOVED:
+            self.host.clock.call_soon(self.host.links.expelled)
+        else:
+            self.on_registered(reply if isinstance(reply, Failure) else None)
+
+    def _version_answered(self, reply: Reply) -> None:
+        """Raise the cluster version at once if this was the last version that was missing."""
+        if isinstance(reply, Done):
+            self._look()
+
+    def _raise_cluster_version(self, view: MembershipView) -> bool:
+        """Raise the cluster's command version to the highest one that all members support."""
+        common = min(view.versions.get(node, 1) for node in view.configuration.everyone())
+        overview: DatabaseStatus = self.group.query(ReadStatus())
+        if common <= max(1, overview.cluster_version):
+            return False
+        self._propose(encode(ClusterVersion(common)), lambda reply: None)
+        return True
+
+    def _promote(self, view: MembershipView) -> None:
+        for node in view.configuration.learners:
+            if view.is_future_voter(node) and node in view.started and may_promote(view, node):
+                self._request_pending = True
+                self.group.change_members(view.with_voter(node), self._answered, view.configuration)
+                return
+
+    def _answered(self, error: OstrakaError | None) -> None:
+        self._request_pending = False  # The next check sees the result.
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        if outcome.members_changed:
+            self.host.clock.call_soon(self._members_changed)
+
+    def _members_changed(self) -> None:
+        """Stop if this member was removed by a change that was just applied."""
+        view = None if self.host.stopped else membership_view(self.host, self.group)
+        if view is not None:
+            self._leave_if_removed(view)
+
+    def _leave_if_removed(self, view: MembershipView) -> bool:
+        """Stop if this member was removed. A leader first transfers its leadership."""
+        place = view.addresses.get(self.host.identity.member)
+        if place is not None and place.status is not MembershipStatus.REMOVED:
+            return False
+        removed = was_removed(self.host, self.group, self.host.identity.member)
+        if removed and self.group.role != "leader":
+            self.host.links.expelled()
+        return removed or place is not None
+
+    def _address_of(self, node: NodeId) -> str | None:
+        """The address of a member: the recorded one, else that of the initial cluster."""
+        view = membership_view(self.host, self.group)
+        place = None if view is None else view.addresses.get(node)
+        if place is not None and place.peer_urls:
+            return place.peer_urls[0]
+        return self._addresses.get(node)

@@ -1,0 +1,1 @@
+"""The index of a large table's keys, in memory."""

@@ -1,0 +1,1 @@
+"""The write-ahead log, and the second copy of terms and votes."""

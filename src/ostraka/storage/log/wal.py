@@ -1,0 +1,582 @@
+"""The write-ahead log of a process, shared by its groups.
+
+A record is durable once its sync is done. Records that arrive during a sync form the next batch (group commit). Only
+one batch is in flight, so a crash can tear only the last batch of the last segment. It was never acknowledged, and is
+cut off. All other damage before the log's end concerns durable data, and is reported as Corruption. A member whose hard
+state is safe elsewhere can then `renew` the log.
+
+After a failed sync, the log accepts nothing more, and the process ends. The next process may read the failed batch from
+the kernel's cache, although the disk never gets it. So each start writes the last segment to a new file, syncs it, and
+continues there. Earlier segments were synced before the last one began.
+
+The `mark` of an entry is its log index; other records (hard state) have none. The oldest segment is deleted when all
+groups have released its marks. Records without marks are deleted with it, so each new segment starts with the current
+hard state of each group (`carry`). A record that truncates a group's log need not be carried, because it outlives the
+entries before it.
+
+A new segment overwrites the file of a deleted one, if there is one. Its syncs then take about 40 % less time, because
+the file system need not allocate blocks. One such file is kept until then. The next process deletes it, because after a
+failed sync, the kernel may treat unwritten pages of the file as written.
+
+A group with few writes would keep old segments for a few entries. So its entries can be appended again (`replace`).
+
+Entries can be read back by their marks. A record replaces all earlier ones of its group whose marks are not smaller.
+Memory holds an index with one position for about 64 KiB of a group's records.
+
+A sync without new records marks all earlier records as durable. From then on, damage to the last batch can't be
+mistaken for a torn write. Request it when the log has been quiet for a while, and before a shutdown.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from ostraka.errors import Corruption, StorageError
+from ostraka.storage import identity as identities
+from ostraka.storage.disk import Disk, File, Files, read_around_errors, read_whole
+from ostraka.storage.identity import Identity, read_identity, write_identity
+from ostraka.storage.log.segment import (
+    BATCH_SIZE,
+    HEADER_SIZE,
+    Contents,
+    Header,
+    Place,
+    Readable,
+    Record,
+    encode_batch,
+    encode_header,
+    read_batches,
+    read_segment,
+    read_undamaged,
+    require_known,
+)
+
+SYNC_POINTS: Final = (
+    "wal.batch",  # Syncs records before they are acknowledged.
+    "wal.segment",  # Syncs the header of a new segment before the segment gets its name.
+    "wal.name",  # Syncs the name of a new segment before records are written to it.
+    "wal.recovery",  # Syncs the copy of the last segment, without a torn tail, before its records are used.
+    # Syncs the name of this copy, and all other names, since a killed process may not have synced them.
+    "wal.recovery.name",
+    # Syncs the removal of a segment. Afterwards, a new segment can overwrite its file, and the next segment can be
+    # removed. Otherwise, a crash could leave a gap.
+    "wal.removal",
+    *identities.SYNC_POINTS,
+)
+"""The places in the code where the log waits for the disk, by the names that metrics and tests use."""
+SEGMENT_SIZE: Final = 64 << 20
+
+Replay = dict[int, list[tuple[bytes, int]]]
+"""The payloads and marks of each group, in the order of appending."""
+
+Synced = Callable[[int, OSError | None], None]
+"""Called with the sequence number up to which all records are durable, and with the error if the sync failed."""
+
+Loaded = Callable[[list[bytes], StorageError | None], None]
+"""Called with the payloads, or with the error."""
+
+NEW_SEGMENT: Final = "wal.new"
+"""The file of the next segment until it gets its name. It may be a spare file: that of a deleted segment."""
+SEGMENT_NAME: Final = re.compile(r"wal-\d{16}")  # A user's copies, such as `wal-….bak`, don't match.
+_ASIDE: Final = "damaged-"
+"""Prefix of the names of damaged segments that were set aside."""
+_STRIDE = 64 << 10  # Distance in bytes between the positions in a group's index.
+
+
+class Spot:
+    """An index entry: records of a group in one segment, with marks from `mark` up to that of the next entry."""
+
+    __slots__ = ("end", "mark", "place")
+
+    def __init__(self, mark: int, place: Place) -> None:
+        self.mark = mark  # The lowest mark in the first batch.
+        self.place = place
+        self.end = place.offset  # Offset behind the last batch with records of the group.
+
+
+def segment_name(number: int) -> str:
+    return f"wal-{number:016d}"
+
+
+_MISSING_LOG: Final = f"{segment_name(1)}: the write-ahead log is missing, though the file {identities.FILE} exists"
+
+
+class Wal:
+    """A write-ahead log. After a failed sync it accepts nothing more, because the disk's content is unknown."""
+
+    def __init__(self, disk: Disk, identity: Identity, carry: Callable[[int], Sequence[bytes]], segment_size: int):
+        """Only this class calls this. Use `open` or `renew` to get a log."""
+        self.identity: Final = identity
+        self.durable = 0  # Sequence number up to which all records are durable.
+        self.torn = 0  # Size of the torn batch that was cut off at the start: see `Contents.torn`.
+        self._disk: Final = disk
+        self._carry: Final = carry
+        self._segment_size: Final = segment_size
+        # (number, highest mark of each group) of each segment.
+        self._segments: deque[tuple[int, dict[int, int]]] = deque()
+        self._released: dict[int, int] = {}  # For each group: entries with marks below this one are released.
+        self._pending: list[Record] = []
+        self._replaced: list[int] = []  # Groups whose whole logs are in `_pending`.
+        self._last = 0  # The last assigned sequence number.
+        self._waiting: list[Synced] = []
+        self._told: list[Synced] = []  # Callbacks of the sync in flight.
+        self._busy = False
+        self._removing = False
+        self._beginning = False  # True while a new segment is created.
+        self._has_spare = False  # True if the file `NEW_SEGMENT` is that of a deleted segment, to be overwritten.
+        self._marked = 0  # The durable mark in the last batch header.
+        self._failure: OSError | None = None
+        self._file: File
+        self._number = self._end = self._seed = self._chain = 0  # Number, end and checksums of the current segment.
+        self._synced_end = 0  # Offset behind the last durable batch of the current segment.
+        self._spots: dict[int, list[Spot]] = {}  # The index of each group, in the order of marks and positions.
+        self._last_mark: dict[int, int] = {}
+
+    @classmethod
+    def open(
+        cls, disk: Disk, wanted: Identity, carry: Callable[[int], Sequence[bytes]], segment_size: int = SEGMENT_SIZE
+    ) -> tuple[Wal, Replay]:
+        """Open the directory's log, and return it with its records. Blocks.
+
+        A new directory gets the identity `wanted`. Otherwise cluster and member must be the same, and the directory's
+        disk id is used (`wal.identity`). `carry(group)` returns the group's current hard state, with which a new
+        segment starts. Raises Corruption, NewerFormat, WrongIdentity, OSError.
+        """
+        identity = read_identity(disk)
+        if identity is None:
+            return cls._begin(disk, wanted, carry, segment_size), {}
+        wanted._replace(disk=identity.disk).require(identity, identities.FILE)
+        segments: list[Contents] = []
+        for contents in read_segments(disk, identity):
+            if segments:
+                segments[-1] = segments[-1]._replace(data=b"")  # Only the last segment is written again.
+            segments.append(contents)
+        wal = cls(disk, identity, carry, segment_size)
+        return wal, wal._recover(segments)
+
+    @classmethod
+    def renew(
+        cls, disk: Disk, carry: Callable[[int], Sequence[bytes]], segment_size: int = SEGMENT_SIZE, again: bool = False
+    ) -> Wal:
+        """Replace a damaged log with an empty one, and rename its segments. Blocks.
+
+        The damaged log is kept for inspection. An earlier damaged log is deleted, unless this call repeats one that a
+        crash interrupted (`again`). After a crash, `open` finds a part of the old log without gaps, or damage. Raises
+        OSError.
+        """
+        identity = read_identity(disk)
+        assert identity is not None, "a directory without an identity has no log that could be damaged"
+        if not again:
+            for name in [name for name in disk.names() if name.startswith(_ASIDE)]:
+                disk.remove(name)
+            disk.flush_dir("wal.aside")
+        for name in _segment_names(disk):
+            disk.rename(name, _ASIDE + name)
+        return cls._create(disk, identity, carry, segment_size)
+
+    def append(self, group: int, payload: bytes, mark: int = 0) -> int:
+        """Add a record to the next batch, and return its sequence number. Raises StorageError after a failure."""
+        if self._failure is not None:
+            self._refuse()
+        self._pending.append((group, payload, mark))
+        self._last += 1
+        return self._last
+
+    @property
+    def last(self) -> int:
+        """The sequence number of the last appended record."""
+        return self._last
+
+    def sync(self, done: Synced) -> None:
+        """Make all appended records durable. `done` is called later, once. Raises StorageError after a failure."""
+        if self._failure is not None:
+            self._refuse()
+        self._waiting.append(done)
+        if not self._busy:
+            self._start()
+
+    def load(self, group: int, first: int, last: int, size: int, done: Loaded) -> None:
+        """Read the group's durable records with the marks from `first` to `last`.
+
+        `done` gets the first payloads, about `size` bytes and at least one; none if they were released meanwhile; or
+        Corruption or another StorageError if durable records can't be read.
+        """
+        spots = self._spots.get(group, [])
+        begin = bisect_right(spots, first, key=lambda spot: spot.mark) - 1
+        if begin < 0:
+            done([], None)
+            return
+        place, behind = spots[begin].place, begin + 1
+        while (
+            behind < len(spots)
+            and spots[behind].place.segment == place.segment
+            and spots[behind].place.offset < place.offset + size
+        ):
+            behind += 1
+        end = spots[behind - 1].end
+        if place.segment == self._number:
+            end = min(end, self._synced_end)
+        if behind < len(spots):
+            last = min(last, spots[behind].mark - 1)
+        found = partial(self._loaded, _Wanted(group, first, last, size, place, done))
+        self._disk.load(segment_name(place.segment), place.offset, end - place.offset, found)
+
+    def release(self, group: int, below: int) -> None:
+        """Release the group's entries with marks below `below`, so that old segments can be deleted."""
+        if below > self._released.get(group, 0):
+            self._released[group] = below
+            self._remove_oldest()
+
+    def holders(self, segments: int) -> list[int]:
+        """The groups that keep the oldest segment, if the log has more than this number of segments."""
+        if len(self._segments) <= segments:
+            return []
+        return [group for group, mark in self._segments[0][1].items() if mark >= self._released[group]]
+
+    def replace(self, group: int, records: Sequence[tuple[bytes, int]]) -> None:
+        """Append all records of a group that have marks and are still needed, with these marks.
+
+        Once they are durable, no earlier segment is kept for this group. Raises StorageError after a failure.
+        """
+        for payload, mark in records:
+            self.append(group, payload, mark)
+        self._replaced.append(group)
+
+    def close(self) -> None:
+        """Close the log. Unsynced records are lost, and no callback is called."""
+        self._told, self._waiting = [], []
+        self._file.close()
+
+    # Syncing: first a new segment if necessary, then the batch.
+
+    def _start(self) -> None:
+        self._busy = True
+        self._told, self._waiting = self._waiting, self._told
+        if self._end >= self._segment_size:
+            self._begin_segment()
+        else:
+            self._write_batch()
+
+    def _write_batch(self) -> None:
+        pending, self._pending = self._pending, []
+        replaced, self._replaced = self._replaced, []
+        if pending or self._marked < self.durable:
+            place = Place(self._number, self._end, self._seed, self._chain, self.durable + 1)
+            data, self._chain = encode_batch(self._seed, self._chain, self.durable + 1, self.durable, pending)
+            self._marked = self.durable
+            self._end += len(data)
+            self._file.append(data)
+            self._note(self._segments[-1][1], place, self._end, pending)
+        self._file.sync(partial(self._batch_written, self.durable + len(pending), replaced), "wal.batch")
+
+    def _batch_written(self, last: int, replaced: Sequence[int], error: OSError | None) -> None:
+        if error is not None:
+            self._die(error)
+            return
+        self.durable = last
+        self._synced_end = self._end
+        if replaced:
+            for _, marks in list(self._segments)[:-1]:
+                for group in replaced:
+                    marks.pop(group, None)
+            self._remove_oldest()
+        told, self._told = self._told, []
+        self._busy = False
+        if self._waiting:
+            self._start()
+        for done in told:
+            done(last, None)
+
+    def _begin_segment(self) -> None:
+        carried = [(group, payload, 0) for group in sorted(self._released) for payload in self._carry(group)]
+        head, seed, chain = self._head(carried)
+        file = self._disk.create(NEW_SEGMENT, self._segment_size, reuse=self._has_spare)
+        self._beginning, self._has_spare = True, False
+        file.append(head)
+        file.sync(partial(self._segment_written, file, seed, chain, len(head)), "wal.segment")
+
+    def _segment_written(self, file: File, seed: int, chain: int, end: int, error: OSError | None) -> None:
+        if error is not None:
+            self._die(error)
+            return
+        self._disk.rename(NEW_SEGMENT, segment_name(self._number + 1))
+        self._disk.sync_dir(partial(self._segment_named, file, seed, chain, end), "wal.name")
+
+    def _segment_named(self, file: File, seed: int, chain: int, end: int, error: OSError | None) -> None:
+        if error is not None:
+            self._die(error)
+            return
+        self._beginning = False
+        self._file.close()
+        self._adopt(file, self._number + 1, seed, chain, end)
+        self._write_batch()
+        self._remove_oldest()
+
+    def _head(self, carried: Sequence[Record]) -> tuple[bytes, int, int]:
+        """The header of the next segment with the carried records, the header's checksum, and the last checksum."""
+        place = Header(self.identity, self._number + 1, self.durable + 1, self._end, self._chain)
+        header, seed = encode_header(place)
+        batch, chain = encode_batch(seed, seed, self.durable + 1, self.durable, carried, carried=True)
+        return header + batch, seed, chain
+
+    def _adopt(self, file: File, number: int, seed: int, chain: int, end: int) -> None:
+        self._segments.append((number, {}))
+        self._file, self._number, self._seed, self._chain, self._end = file, number, seed, chain, end
+        self._marked, self._synced_end = self.durable, end
+
+    def _remove_oldest(self) -> None:
+        if self._removing or self._beginning or self._failure is not None or len(self._segments) < 2:
+            return
+        number, marks = self._segments[0]
+        if all(mark < self._released[group] for group, mark in marks.items()):
+            self._segments.popleft()
+            for spots in self._spots.values():
+                while spots and spots[0].place.segment == number:
+                    del spots[0]
+            self._removing, self._has_spare = True, False
+            self._disk.rename(segment_name(number), NEW_SEGMENT)
+            self._disk.sync_dir(self._removed, "wal.removal")
+
+    def _removed(self, error: OSError | None) -> None:
+        self._removing = False
+        if error is not None:
+            self._die(error)
+        else:
+            self._has_spare = not self._beginning
+            self._remove_oldest()
+
+    def _die(self, error: OSError) -> None:
+        if self._failure is None:
+            self._failure = error
+        told = self._told + self._waiting
+        self._told, self._waiting, self._pending = [], [], []
+        for done in told:
+            done(self.durable, error)
+
+    def _refuse(self) -> None:
+        raise StorageError(
+            f"the write-ahead log failed ({self._failure}), so what the disk holds is unknown: mend the disk, then "
+            "restart this member"
+        ) from self._failure
+
+    # Reading.
+
+    def _note(self, marks: dict[int, int], place: Place, end: int, records: Sequence[Record]) -> None:
+        """Add a batch to the index, and the highest mark of each group to `marks`."""
+        lowest: dict[int, int] = {}
+        last: dict[int, int] = {}
+        for group, _, mark in records:
+            if mark > marks.get(group, 0):
+                marks[group] = mark
+            if group not in self._released:
+                self._released[group] = 0
+            if mark:
+                last[group] = mark
+                if mark < lowest.get(group, mark + 1):
+                    lowest[group] = mark
+        for group, mark in lowest.items():
+            spots = self._spots.setdefault(group, [])
+            replaces = mark <= self._last_mark.get(group, 0)
+            while spots and spots[-1].mark >= mark:
+                spots.pop()
+            if (
+                replaces
+                or not spots
+                or spots[-1].place.segment != place.segment
+                or place.offset >= spots[-1].place.offset + _STRIDE
+            ):
+                spots.append(Spot(mark, place))
+            spots[-1].end = end
+            self._last_mark[group] = last[group]
+
+    def _loaded(self, wanted: _Wanted, data: bytes, failure: OSError | None) -> None:
+        segment, offset = wanted.place.segment, wanted.place.offset
+        if self._segments[0][0] > segment:
+            wanted.done([], None)  # The segment was deleted meanwhile.
+            return
+        name = segment_name(segment)
+        if failure is not None:
+            wanted.done([], StorageError(f"{name}, offset {offset}: what is durable there can't be read: {failure}"))
+            return
+        try:
+            wanted.done(_payloads(wanted, read_batches(name, data, wanted.place)), None)
+        except Corruption as corruption:
+            wanted.done([], corruption)
+
+    # Start-up.
+
+    @classmethod
+    def _begin(cls, disk: Disk, identity: Identity, carry: Callable[[int], Sequence[bytes]], segment_size: int) -> Wal:
+        """Create the log and the identity of a new directory.
+
+        The log is written first, so that an identity without a log always means damage.
+        """
+        for name in _segment_names(disk):
+            if disk.read(name)[HEADER_SIZE + BATCH_SIZE :].strip(b"\0"):
+                raise Corruption(
+                    f"the file {identities.FILE} is missing, though {name} has records: {identities.RESTORE_ADVICE}"
+                )
+        wal = cls._create(disk, identity, carry, segment_size)
+        write_identity(disk, identity)
+        return wal
+
+    @classmethod
+    def _create(cls, disk: Disk, identity: Identity, carry: Callable[[int], Sequence[bytes]], segment_size: int) -> Wal:
+        """Create a log without records."""
+        wal = cls(disk, identity, carry, segment_size)
+        head, seed, chain = wal._head(())
+        file = disk.create(NEW_SEGMENT, segment_size)
+        file.append(head)
+        file.flush("wal.segment")
+        disk.rename(NEW_SEGMENT, segment_name(1))
+        disk.flush_dir("wal.name")
+        wal._adopt(file, 1, seed, chain, len(head))
+        return wal
+
+    def _recover(self, segments: Sequence[Contents]) -> Replay:
+        replay: Replay = {}
+        for contents in segments:
+            marks: dict[int, int] = {}
+            self._segments.append((contents.header.number, marks))
+            for place, end, records in contents.batches:
+                self._note(marks, place, end, records)
+            for group, payload, mark in contents.records:
+                self._released.setdefault(group, 0)
+                replay.setdefault(group, []).append((payload, mark))
+        last = segments[-1]
+        self._number, self._seed, self._chain = last.header.number, last.seed, last.chain
+        self.torn, self._end = last.torn, last.end
+        self._synced_end = self._end
+        self._last = self.durable = last.next - 1
+        self._file = self._disk.create(NEW_SEGMENT, self._segment_size)
+        self._file.append(last.data[: last.end])
+        self._file.flush("wal.recovery")
+        self._disk.rename(NEW_SEGMENT, segment_name(self._number))
+        self._disk.flush_dir("wal.recovery.name")
+        return replay
+
+
+class _Wanted(NamedTuple):
+    group: int
+    first: int
+    last: int
+    size: int
+    place: Place  # Start of the read.
+    done: Loaded
+
+
+def _payloads(wanted: _Wanted, records: Sequence[Record]) -> list[bytes]:
+    """The requested payloads. A record replaces earlier ones whose marks are not smaller. Raises Corruption."""
+    found: list[tuple[int, bytes]] = []
+    for group, payload, mark in records:
+        if group == wanted.group and mark:
+            while found and found[-1][0] >= mark:
+                found.pop()
+            found.append((mark, payload))
+    payloads: list[bytes] = []
+    size = 0
+    for mark, payload in found:
+        if wanted.first <= mark <= wanted.last and size < wanted.size:
+            if mark != wanted.first + len(payloads):
+                break
+            payloads.append(payload)
+            size += len(payload)
+    if not payloads:
+        raise Corruption(
+            f"{segment_name(wanted.place.segment)}, offset {wanted.place.offset}: "
+            f"there is no record {wanted.first} of group {wanted.group}"
+        )
+    return payloads
+
+
+def _segment_names(disk: Files) -> list[str]:
+    return [name for name in disk.names() if SEGMENT_NAME.fullmatch(name)]
+
+
+def read_segments(disk: Files, identity: Identity) -> Iterator[Contents]:
+    """Read all segments, and check their order. Raises Corruption, NewerFormat, WrongIdentity, OSError."""
+    names = _segment_names(disk)
+    if not names:
+        raise Corruption(_MISSING_LOG)
+    before: Contents | None = None
+    for name in names:
+        contents = read_segment(name, *read_around_errors(disk, name))
+        header = contents.header
+        identity.require(header.identity, name)
+        if name != segment_name(header.number):
+            raise Corruption(f"{name}, offset 0: this is {segment_name(header.number)} under another name")
+        if before is not None:
+            _check_succession(before, header)
+        before = contents
+        yield contents
+
+
+def has_all_records(disk: Files) -> bool:
+    """True if the log is undamaged, and no record was ever deleted from it. Raises NewerFormat, OSError."""
+    names = disk.names()
+    identity = read_identity(disk)
+    if identity is None or segment_name(1) not in names or any(name.startswith(_ASIDE) for name in names):
+        return False
+    try:
+        for _ in read_segments(disk, identity):
+            pass
+    except Corruption:
+        return False
+    return True
+
+
+def read_undamaged_records(files: Files, identity: Identity) -> tuple[list[list[Record]], list[str]]:
+    """Read all undamaged records of a log that may be damaged. Raises NewerFormat, WrongIdentity, OSError.
+
+    Returns the runs of consecutive records, and a description of each damage.
+    """
+    runs: list[list[Record]] = [[]]
+    damage: list[str] = []
+    before: Readable | None = None
+    names = _segment_names(files)
+    if not names:
+        damage.append(_MISSING_LOG)
+    for name in names:
+        try:
+            found = read_undamaged(name, *read_around_errors(files, name))
+        except Corruption as error:
+            damage.append(str(error))
+            continue
+        header = found.header
+        identity.require(header.identity, name)
+        if before is None or (before.end, before.chain, before.next) == (
+            header.previous_end,
+            header.previous_chain,
+            header.first,
+        ):
+            runs[-1] += found.runs.pop(0)
+        else:
+            damage.append(f"{name}: {header.first - before.next} records before this segment are damaged or missing")
+        runs += found.runs
+        damage += found.damage
+        before = found
+    return runs, damage
+
+
+def require_known_format(disk: Disk) -> None:
+    """Raise NewerFormat if a newer version wrote this log. This is called before the process changes any file."""
+    for name in _segment_names(disk):
+        with contextlib.suppress(Corruption):  # `open` reports damage.
+            require_known(name, read_whole(disk, name, HEADER_SIZE))
+
+
+def _check_succession(before: Contents, header: Header) -> None:
+    number = before.header.number + 1
+    if header.number != number:
+        raise Corruption(f"{segment_name(number)} is missing, though {segment_name(header.number)} is there")
+    if (before.end, before.chain, before.next) != (header.previous_end, header.previous_chain, header.first):
+        raise Corruption(
+            f"{segment_name(number - 1)}, offset {before.end}, sequence {before.next}: damaged, since it once reached "
+            f"offset {header.previous_end}, before sequence {header.first}"
+        )

@@ -1,0 +1,1 @@
+"""The tables of the state machines, and the stores that hold their rows."""

@@ -1,0 +1,136 @@
+"""The size of the live data in a database's files.
+
+RocksDB removes deleted rows from its files much later, with a compaction. So after many deletions, a thread reads the
+rows that still exist: all rows of a small database, or those in the ranges of some files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from ostraka.storage.table.families import Families
+from ostraka.storage.table.rocks_library import rocksdict
+
+MAX_READ_FILES: Final = 8
+"""Number of files in the last level up to which all rows are read. Of more files, at most as many are chosen."""
+
+DELETIONS_PER_COUNT: Final = 0.2
+"""New deletions before the rows are read again, as a fraction of all rows."""
+
+_BYTES_AT_A_TIME: Final = 256 << 10  # Then other threads run, because rocksdict holds the interpreter lock.
+_PAUSE: Final = 0.0005  # Seconds.
+
+
+@dataclass
+class _Range:
+    """Measurements of the files with the rows of one range."""
+
+    version: int = -1  # The version of the files that were measured.
+    file_bytes: int = 0
+    deletions: int = 0  # Number of deletions in the files when the rows were last read.
+    dead_bytes: int = 0  # Size of the deleted rows that were found then.
+    must_count: bool = False
+
+
+class LiveData:
+    """Estimates the size of the live data in ranges of a database."""
+
+    def __init__(
+        self, families: Families, version: Callable[[], int], run: Callable[[Callable[[], None]], object]
+    ) -> None:
+        """`version` changes with the set of files. `run` runs a job on another thread."""
+        self._families: Final = families
+        self._version: Final = version
+        self._run: Final = run
+        self._ranges: Final[dict[bytes, _Range]] = {}  # By the start of each range.
+        self._has_deleted_range = False
+        self._totals = -1, 0, 0  # The version of the files, and their `_sizes` in all families.
+        self.closing = False
+
+    def range_deleted(self) -> None:
+        """Read the rows again, because RocksDB counts the deletion of a range as one deletion."""
+        self._has_deleted_range = True
+        for each in self._ranges.values():
+            each.must_count = True
+
+    def size(self, start: bytes, stop: bytes) -> int:
+        """Approximate size of the live rows in this range, in bytes. RocksDB's own estimate has no range."""
+        found = self._ranges.get(start)
+        if found is None:
+            found = self._ranges[start] = _Range(must_count=self._has_deleted_range or bool(self._ranges))
+        version = self._version()
+        if version != found.version:
+            found.version = version
+            self._measure(found, start, stop)
+        return max(found.file_bytes - found.dead_bytes, 0)
+
+    def uncompressed(self, size: int) -> int:
+        """The size without compression of the rows that take this size in the files."""
+        if self._totals[0] != (version := self._version()):
+            sizes = [_sizes(family) for family in self._families.all()]
+            self._totals = version, sum([files for files, _ in sizes]), sum([rows for _, rows in sizes])
+        _, files, rows = self._totals
+        return rows * min(size, files) // max(files, 1)
+
+    def _measure(self, found: _Range, start: bytes, stop: bytes) -> None:
+        everything = self._families.common.live_files()
+        files = [file for file in everything if file["start_key"] < stop and file["end_key"] > start]
+        size = sum([file["size"] for file in files])
+        rows = sum([file["num_entries"] for file in files])
+        deletions = sum([file["num_deletions"] for file in files])
+        if deletions < found.deletions or size < found.file_bytes:  # A compaction has removed deleted rows.
+            found.deletions = found.dead_bytes = 0
+        found.file_bytes = size
+        if rows and (found.must_count or deletions - found.deletions > DELETIONS_PER_COUNT * rows):
+            found.must_count, found.deletions = False, deletions
+            self._run(partial(self._count, found, files))
+
+    def _count(self, found: _Range, files: list[Any]) -> None:
+        dead = 0
+        for family in self._families.all():
+            own = [file for file in files if self._families.family_of(file["start_key"]) is family]
+            dead += self._dead_bytes(family, own) if own else 0
+        found.dead_bytes = dead
+
+    def _dead_bytes(self, family: Any, files: list[Any]) -> int:
+        """The size of the deleted rows in these files of a family."""
+        last_level = max([file["level"] for file in files])
+        last = [file for file in files if file["level"] == last_level]
+        if last_level == 0 or len(last) <= MAX_READ_FILES:
+            considered = read = files
+            ranges = [(min([file["start_key"] for file in files]), max([file["end_key"] for file in files]))]
+        else:  # These files don't overlap, and have most of the data.
+            considered, read = last, last[:: -(-len(last) // MAX_READ_FILES)]
+            ranges = [(file["start_key"], file["end_key"]) for file in read]
+        file_bytes, row_bytes = _sizes(family)
+        live = sum([self._read(family, first, last_key) for first, last_key in ranges]) * file_bytes / max(row_bytes, 1)
+        dead = max(0.0, 1 - live / sum([file["size"] for file in read]))
+        return int(dead * sum([file["size"] for file in considered]))
+
+    def _read(self, family: Any, first: bytes, last: bytes) -> int:
+        """The size of the rows between these keys, including both, without compression."""
+        options: Any = rocksdict.ReadOptions()  # rocksdict's stub declares `fill_cache` without its parameter.
+        options.fill_cache(False)
+        found = pause_at = 0
+        with contextlib.suppress(Exception):  # Calls that need a damaged block report it.
+            for key, value in family.items(from_key=first, read_opt=options):
+                if key > last or self.closing:
+                    break
+                found += len(key) + len(value)
+                if found > pause_at:
+                    pause_at = found + _BYTES_AT_A_TIME
+                    time.sleep(_PAUSE)
+        return found
+
+
+def _sizes(family: Any) -> tuple[int, int]:
+    """The size of a family's files, and that of their rows without compression."""
+    properties = family.property_value("rocksdb.aggregated-table-properties") or ""
+    sizes = [int(size) for size in re.findall(r"raw (?:key|value) size=(\d+)", properties)]
+    return int(family.property_int_value("rocksdb.total-sst-files-size") or 0), sum(sizes)

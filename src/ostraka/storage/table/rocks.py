@@ -1,0 +1,359 @@
+"""RocksDB's options, its format check, and the compaction of its files."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import groupby, zip_longest
+from operator import itemgetter
+from pathlib import Path
+from time import perf_counter
+from typing import Any, Final
+
+from ostraka.errors import NewerFormat, OstrakaError, Overloaded, StorageError, unreleased_format
+from ostraka.storage.disk import Observe, Post
+from ostraka.storage.table.damage import opening_error, storage_error
+from ostraka.storage.table.families import Families
+from ostraka.storage.table.live_data import LiveData
+from ostraka.storage.table.rocks_library import rocksdict
+
+Flushed = Callable[[StorageError | None], None]
+"""Called later in the event loop when a flush is done: with None, or with the error."""
+
+Compacted = Callable[[OstrakaError | None], None]
+"""Called later in the event loop when a compaction is done: with None, or with the error.
+
+After a StorageError, the store accepts no more writes."""
+
+MEMTABLE_BYTES: Final = 64 << 20
+"""Unflushed data in memory above which RocksDB flushes by itself, unless the disk is small."""
+
+MEMTABLE_BLOOM_RATIO: Final = 0.005
+"""Size of a memtable's Bloom filter, as a fraction of the memtable's size. Rows of 300 bytes have 12 bits each."""
+
+MEMTABLES_PER_VOLUME: Final = 64
+"""Size of a small volume in memtables, so that compactions have room. From 4 GiB on, memtables have their full size."""
+
+MEMTABLES_PER_COMPACTION: Final = 2
+"""The size of one compaction on a small disk, in memtables. A longer one has several parts."""
+
+QUICK_MEMTABLE_BYTES: Final = 4 << 20
+"""Size of memtables up to which a compaction takes a fraction of a second, so that writes can wait for it."""
+
+MEMTABLES_OF_BACKLOG: Final = 8
+"""The backlog of compactions above which writes wait, in memtables."""
+
+FILES_PER_COMPACTION: Final = 8
+"""Number of flushed files after which a compaction begins."""
+
+FLUSHES_PER_MERGE: Final = 64
+"""Number of flushes after which small files of the history are merged. An idle member flushes every 30 s."""
+
+SMALL_FILES_PER_MEMTABLE: Final = 16
+"""A file of the history is small if it is smaller than a memtable's size divided by this number."""
+
+MAX_MANIFEST_BYTES = 4 << 20
+"""Size of RocksDB's MANIFEST after which it begins a new one. Each flush adds a few hundred bytes. Each start and each
+backup reads the whole file, which takes 20 ms per MB."""
+
+_LAST_LEVEL: Final = 6
+
+TABLE_FORMAT: Final = 6
+"""RocksDB's format version of new files. Earlier versions of Ostraka can read it."""
+
+NEVER: Final = 1 << 20
+"""A limit that is never reached, for the number of memtables and the number of files at level 0."""
+
+SPARE: Final = 64 << 20
+"""Disk space in bytes that a compaction must leave free for the log and the next flush. On a volume below 2 GiB, a
+32nd part of it is enough."""
+
+
+class Compactor:
+    """Compacts a database's files on its own thread, one compaction at a time."""
+
+    def __init__(self, families: Families, path: Path, post: Post, observe: Observe | None, memtable: int) -> None:
+        self._families: Final = families
+        self._path: Final = path
+        self._post: Final = post
+        self._observe: Final = observe
+        self._memtable: Final = memtable
+        self._worker: Final = ThreadPoolExecutor(1, "ostraka-compact")
+        self.live_data: Final = LiveData(families, self._version, self._worker.submit)
+        self._waiting: list[Compacted] = []  # Callbacks of the present compaction.
+        self._next: list[Compacted] = []  # Callbacks of the next one, for rows deleted during the present one.
+        self._closing = False
+        self._flushes = 0
+        self._upper_files = -1, 0  # The version of the set of files, and the size of those above the last level.
+
+    def unflushed(self) -> int:
+        """Size of the unflushed data in memory, in bytes."""
+        return self._sum("rocksdb.cur-size-all-mem-tables")
+
+    def backlog(self) -> int:
+        """Bytes that compactions will write again: unflushed data, and overlapping files above the last level.
+
+        Most data arrives at the first level in files that contain all ranges of keys. So a compaction there can need as
+        much free space as all these files. Files of the history only overlap after deletions, or with several groups.
+        """
+        version, size = self._upper_files
+        measured = self._version()
+        if measured != version:
+            files = [file for family in self._families.all() for file in _overlapping(self._families.files(family))]
+            size = sum([file["size"] for file in files if file["level"] < _LAST_LEVEL])
+            self._upper_files = measured, size
+        return self.unflushed() + size
+
+    def is_behind(self) -> bool:
+        """True if a running compaction must end before further writes, or they could fill a very small disk.
+
+        After a failed compaction this is never true, because deletions must still be written.
+        """
+        return (
+            self._memtable <= QUICK_MEMTABLE_BYTES
+            and self._property("rocksdb.num-running-compactions") > 0
+            and self._property("rocksdb.background-errors") == 0
+            and self.backlog() > MEMTABLES_OF_BACKLOG * self._memtable
+        )
+
+    def has_spare_room(self) -> bool:
+        """True if the disk is far from full, even after the next compactions."""
+        disk = shutil.disk_usage(self._path)
+        return disk.free > self.backlog() + 2 * _spare_bytes(disk.total)
+
+    def flushed(self) -> None:
+        """Count a flush. After every `FLUSHES_PER_MERGE` flushes, begin to merge small files of the history."""
+        self._flushes += 1
+        if self._flushes % FLUSHES_PER_MERGE == 0 and self._families.history is not None:
+            self._worker.submit(self._merge_small_files)
+
+    def begin(self, done: Compacted) -> None:
+        """Begin a compaction. Raises Overloaded if the disk has no room for it.
+
+        If another compaction is running, this one begins after it, and `done` gets the error.
+        """
+        if self._waiting:
+            self._next.append(done)
+        else:
+            self._begin([done])
+
+    def close(self) -> None:
+        """Interrupt a running compaction. Afterwards, the database can only be closed."""
+        self._closing = self.live_data.closing = True
+        self._families.common.cancel_all_background(False)
+        self._worker.shutdown()
+
+    def _begin(self, waiting: list[Compacted]) -> None:
+        """Begin a compaction for these callbacks. Raises Overloaded if the disk has no room."""
+        needed = self._sum("rocksdb.total-sst-files-size")
+        if self._memtable < MEMTABLE_BYTES:
+            needed = min(needed, MEMTABLES_PER_COMPACTION * self._memtable + self.backlog())
+        self._require_room(needed)
+        self._waiting = waiting
+        self._worker.submit(self._rewrite)
+
+    def _require_room(self, needed: int) -> None:
+        """Raise Overloaded unless the disk has room for this number of bytes, and for other writes."""
+        disk = shutil.disk_usage(self._path)
+        spare = _spare_bytes(disk.total)
+        if disk.free < needed + spare:
+            raise Overloaded(
+                f"a compaction needs {needed} bytes of free space for its files, and {spare} bytes for other writes, "
+                f"but the disk of {self._path} has {disk.free}: make room there"
+            )
+
+    def _merge_small_files(self) -> None:
+        """Merge small files of the history if their ranges of keys are next to each other.
+
+        RocksDB itself only merges files whose ranges overlap. Raises Overloaded if the disk has no room for the merged
+        files. The next call then tries again.
+        """
+        options = rocksdict.CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force())
+        size = self._memtable // SMALL_FILES_PER_MEMTABLE
+        files = self._families.files(self._families.history)
+        overlapping = {file["name"] for file in _overlapping(files)}
+        files.sort(key=itemgetter("start_key"))
+        for can_merge, group in groupby(files, lambda file: file["size"] < size and file["name"] not in overlapping):
+            small = list(group)
+            if can_merge and len(small) > FILES_PER_COMPACTION:
+                self._require_room(sum([file["size"] for file in small]))
+                self._families.history.compact_range(small[0]["start_key"], small[-1]["end_key"], options)
+
+    def _rewrite(self) -> None:
+        failure: OstrakaError | None = None
+        start = perf_counter()
+        try:
+            self._compact()
+        except OstrakaError as error:
+            failure = error
+        if not self._closing:
+            try:
+                self._post(partial(self._finish, failure, perf_counter() - start))
+            except RuntimeError:
+                return  # The event loop is closed, so no caller waits for the result.
+
+    def _compact(self) -> None:
+        """Compact all files.
+
+        RocksDB does not report failures, but counts them, so the count is checked. If RocksDB has stopped because of a
+        failure, the flush raises an error.
+        """
+        failures = self._property("rocksdb.background-errors")
+        try:
+            for family in self._families.all():
+                family.compact_range(None, None)
+            self._families.flush()
+        except Exception as error:
+            raise storage_error(self._path, error) from error
+        if self._property("rocksdb.background-errors") > failures:
+            raise Overloaded(
+                f"the files of {self._path} could not be rewritten: the file LOG there says why, most likely that the "
+                "disk is full; no data is lost"
+            )
+
+    def _finish(self, failure: OstrakaError | None, seconds: float) -> None:
+        if self._closing:
+            return  # No caller waits any more.
+        if self._observe is not None and failure is None:
+            self._observe("defrag", seconds)
+        waiting, self._waiting = self._waiting, []
+        following, self._next = self._next, []
+        refusal = failure
+        if following and failure is None:
+            try:
+                self._begin(following)
+                following = []
+            except OstrakaError as error:
+                refusal = error
+        for done in waiting:
+            done(failure)
+        for done in following:
+            done(refusal)
+
+    def _version(self) -> int:
+        """A number that changes with the set of files."""
+        return self._sum("rocksdb.current-super-version-number")
+
+    def _property(self, name: str) -> int:
+        """A property of the database."""
+        return self._value(self._families.common, name)
+
+    def _sum(self, name: str) -> int:
+        """The sum of a property that each family has."""
+        return sum([self._value(family, name) for family in self._families.all()])
+
+    def _value(self, family: Any, name: str) -> int:
+        try:
+            return int(family.property_int_value(name) or 0)
+        except Exception as error:
+            raise storage_error(self._path, error) from error
+
+
+def _spare_bytes(disk_bytes: int) -> int:
+    """The space that a compaction must leave free on a disk of this size: see `SPARE`."""
+    return min(SPARE, disk_bytes // 32)
+
+
+def _overlapping(files: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The files of a family whose ranges of keys overlap with those of other files. RocksDB merges such files."""
+    files = sorted(files, key=itemgetter("start_key"))
+    found, end = [], b""
+    for file, following in zip_longest(files, files[1:]):
+        if file["start_key"] <= end or (following is not None and following["start_key"] <= file["end_key"]):
+            found.append(file)
+        end = max(end, file["end_key"])
+    return found
+
+
+def require_known_format(path: Path, key: bytes, known: tuple[int, ...], max_open_files: int) -> None:
+    """Check the database's format without writing to it. Raises NewerFormat unless it is a `known` one."""
+    newest = max(known)
+    options = rocksdict.Options(raw_mode=True)
+    if len(list(path.glob("*.sst"))) > max_open_files:  # Without this limit, RocksDB opens all files.
+        options.set_max_open_files(max_open_files)
+    try:
+        db = rocksdict.Rdict(str(path), options, access_type=rocksdict.AccessType.read_only(False))
+        found = db.get(key)
+        db.close()
+    except Exception as error:
+        raise opening_error(path, error) from error
+    if found is not None and int(found) > newest:
+        raise NewerFormat(
+            f"the table in {path} has format {int(found)}, and this version of Ostraka knows {newest}: start the "
+            "newer version that wrote it; nothing was changed"
+        )
+    if found is not None and int(found) not in known:
+        raise unreleased_format(f"the table in {path} has format {int(found)}")
+
+
+def new_cache(size: int) -> Any:
+    """A cache for blocks of files, with this size in bytes."""
+    # The shards of RocksDB's older cache are too small for values of 1 MB: each scan near one would read it again.
+    # 0: the cache's index grows with the entries. With an estimated size of an entry, it would take 2 MB at once.
+    return rocksdict.Cache.new_hyper_clock_cache(size, estimated_entry_charge=0)
+
+
+def tuned(cache: Any, memtable: int, max_open_files: int) -> tuple[Any, Any, Any]:
+    """RocksDB's options for three column families: the common one, the history, and the logs of indexes.
+
+    With these options, RocksDB uses little memory and few threads, and writes almost no log files.
+    `memtable`: the size of a memtable in bytes.
+    """
+    none, lz4 = rocksdict.DBCompressionType.none(), rocksdict.DBCompressionType.lz4()
+    blocks = _block_options(cache)
+    blocks.set_bloom_filter(10, False)
+    common = _options(blocks, memtable, max_open_files)
+    # Compactions soon rewrite the files of a flush, so these files are not compressed.
+    common.set_compression_per_level([none, lz4])
+    common.set_memtable_whole_key_filtering(True)  # Most lookups are for keys that are not in the memtable.
+    common.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
+    # The files of the history have no filters, because its rows are only looked up if they exist.
+    history = _options(_block_options(cache), memtable, max_open_files)
+    history.set_compression_per_level([lz4, lz4])  # RocksDB moves these files without changing them.
+    index_log = _options(_block_options(cache), memtable, max_open_files)
+    index_log.set_compression_per_level([none, none])  # Hashes can't be compressed.
+    index_log.set_max_bytes_for_level_base(memtable)  # Each compaction of flushed files rewrites this level.
+    return common, history, index_log
+
+
+def _block_options(cache: Any) -> Any:
+    blocks = rocksdict.BlockBasedOptions()
+    blocks.set_block_cache(cache)
+    blocks.set_format_version(TABLE_FORMAT)
+    # The index of a file has only one of 16 keys in full. This halves its memory, and lookups are not slower.
+    blocks.set_index_block_restart_interval(16)
+    # The wheels of rocksdict compute CRC-32C without hardware support: 0.8 ms per MiB, at each read and compaction.
+    blocks.set_checksum_type(rocksdict.ChecksumType.xxh3())
+    return blocks
+
+
+def _options(blocks: Any, memtable: int, max_open_files: int) -> Any:
+    options = rocksdict.Options(raw_mode=True)
+    options.create_if_missing(True)
+    options.set_atomic_flush(True)  # See `storage.table.families`.
+    options.set_block_based_table_factory(blocks)
+    options.set_paranoid_checks(True)
+    options.set_write_buffer_size(memtable)
+    options.set_max_write_buffer_number(NEVER)  # A write must never wait inside RocksDB: see `Store.stalled`.
+    options.set_level_zero_slowdown_writes_trigger(NEVER)
+    options.set_level_zero_stop_writes_trigger(NEVER)
+    options.set_soft_pending_compaction_bytes_limit(0)
+    options.set_hard_pending_compaction_bytes_limit(0)
+    options.set_level_zero_file_num_compaction_trigger(FILES_PER_COMPACTION)
+    if memtable < MEMTABLE_BYTES:  # The disk is small, and each compaction needs room for its new files.
+        options.set_level_zero_file_num_compaction_trigger(2)
+        options.set_target_file_size_base(memtable)
+        options.set_max_bytes_for_level_base(2 * memtable)
+        options.set_max_compaction_bytes(MEMTABLES_PER_COMPACTION * memtable)
+    options.set_max_background_jobs(2)
+    options.set_max_open_files(max_open_files)
+    options.set_max_manifest_file_size(MAX_MANIFEST_BYTES)
+    options.set_max_log_file_size(1 << 20)
+    options.set_keep_log_file_num(2)
+    options.set_stats_dump_period_sec(0)
+    options.set_stats_persist_period_sec(0)
+    return options

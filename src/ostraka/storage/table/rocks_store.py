@@ -1,0 +1,408 @@
+"""The store on RocksDB: see `storage.table.table`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from heapq import merge
+from itertools import islice
+from pathlib import Path
+from time import perf_counter
+from typing import Any, Final
+
+from ostraka.errors import StorageError
+from ostraka.storage.deferred import FindCopy
+from ostraka.storage.disk import Observe, Post, make_directories
+from ostraka.storage.indexed import Summaries, encode_settings
+from ostraka.storage.table.backing import Batch, Pair, Pinned, View, successor
+from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
+from ostraka.storage.table.families import Families
+from ostraka.storage.table.rocks import (
+    MEMTABLE_BYTES,
+    Compacted,
+    Compactor,
+    Flushed,
+    new_cache,
+    require_known_format,
+    tuned,
+)
+from ostraka.storage.table.rocks_library import rocksdict
+from ostraka.storage.table.table import MARK_BYTES, Copies, Table
+
+FORMAT = 2
+"""The format of a new store: one column family, and each row in full."""
+HISTORY_FORMAT: Final = 4
+"""Adds references, and a column family for the history. A store has it while the change to the newest is incomplete."""
+NEWEST_FORMAT: Final = 7
+"""Adds deferred copies, indexes, and a column family for their logs. See `RocksStore.use_newest_format`."""
+
+_FORMAT_KEY: Final = b"\x00format"
+_MARK_KEY: Final = b"\x00mark"
+_MIB: Final = 1 << 20
+
+MIN_REFERRED_BYTES: Final = 16 << 10
+"""Minimum size in bytes of a row whose copy is stored as a reference. Reading such a copy takes two lookups."""
+
+MISSES_BEFORE_INDEX = 1 << 16
+"""See `Backing.misses_before_index`. A table's cache holds about this many small rows."""
+
+INDEX_PAGES = 2048
+"""Number of pages of a new index. With ten million keys, doubling a page takes a few milliseconds."""
+
+
+class RocksReader:
+    """The methods of a `Backing` that read from RocksDB."""
+
+    def __init__(self, path: Path, families: Families) -> None:
+        self._path: Final = path
+        self._families: Final = families
+        self.min_referred_bytes: Final = MIN_REFERRED_BYTES
+        self.misses_before_index: Final = MISSES_BEFORE_INDEX
+        self._mark = os.urandom(MARK_BYTES)  # The first bytes of each reference.
+        stored = self.read(_MARK_KEY)
+        self._has_references = stored is not None
+        self._mark = stored or self._mark
+
+    def read(self, key: bytes) -> bytes | None:
+        try:
+            value: bytes | None = self._families.family_of(key).get(key)
+        except Exception as error:
+            raise self._failure(error) from error
+        if value is None or not value.startswith(self._mark):
+            return value
+        original = value[MARK_BYTES:]
+        value = self.read(original)
+        if value is None:
+            raise self._failure(_missing(original))
+        return value
+
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        return self.rows(_View(self._families), start, stop, reverse)
+
+    def view(self) -> View:
+        return _ReaderView(self, _View(self._families))
+
+    def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
+        apart = self._families.may_be_apart(start, stop)
+        families = self._families.all() if apart else [self._families.common]
+        try:
+            yield from islice(merge(*[_keys_between(family, start, stop) for family in families]), most)
+        except Exception as error:
+            raise self._failure(error) from error
+
+    def rows(self, view: _View, start: bytes, stop: bytes, reverse: bool = False) -> Iterator[Pair]:
+        """The rows of a view between these keys, with the original rows instead of references."""
+        mark = self._mark
+        try:
+            for pair in view.scan(start, stop, reverse):
+                yield (pair[0], view.row(pair[1][MARK_BYTES:])) if pair[1].startswith(mark) else pair
+        except Exception as error:
+            raise self._failure(error) from error
+
+    def original(self, view: _View, key: bytes) -> bytes:
+        """The original row with this key, read from the view."""
+        try:
+            return view.row(key)
+        except Exception as error:
+            raise self._failure(error) from error
+
+    def _failure(self, error: Exception) -> Exception:
+        return storage_error(self._path, error)
+
+
+class RocksStore(RocksReader):
+    """The store on RocksDB."""
+
+    def __init__(
+        self,
+        path: Path,
+        post: Post,
+        observe: Observe | None = None,
+        cache_size: int = 64 << 20,
+        memtable: int = MEMTABLE_BYTES,
+        max_open_files: int = 512,
+    ) -> None:
+        """Open the database in `path`, or create it. Raises Corruption, NewerFormat, StorageError."""
+        self._post: Final = post
+        self._observe: Final = observe
+        self._most_unflushed: Final = 4 * memtable
+        self._written = self._flushed = 0  # Bytes of all commits, and of those before the last flush.
+        self._has_room = False  # True after `stalled` has returned False, until the next write.
+        options: Any = rocksdict.WriteOptions()  # rocksdict's stub declares the property as a method.
+        options.disable_wal = True
+        self._options: Final = options
+        make_directories(path)
+        require_undamaged(path)
+        exists = (path / "CURRENT").exists()
+        if exists:
+            require_known_format(path, _FORMAT_KEY, (FORMAT, HISTORY_FORMAT, NEWEST_FORMAT), max_open_files)
+        self._cache: Final = new_cache(cache_size)
+        self._cache_size: Final = cache_size
+        common, history, index_log = tuned(self._cache, memtable, max_open_files)
+        # Compactions begin after the first flush, so that clients are served sooner after a start. But on a small
+        # volume, which has smaller memtables, they begin at once, because they free space.
+        self._delays_compactions = exists and memtable >= MEMTABLE_BYTES
+        if self._delays_compactions:
+            common.set_disable_auto_compactions(True)
+        try:
+            families = Families(path, common, history, index_log)
+        except Exception as error:
+            raise opening_error(path, error) from error
+        super().__init__(path, families)
+        self._format = int(self.read(_FORMAT_KEY) or 0)
+        # The previous process may have created a family, and ended before it could flush the new format.
+        if families.index_log is not None and self._format < NEWEST_FORMAT:
+            self._write_format(NEWEST_FORMAT)
+        elif families.history is not None and self._format < HISTORY_FORMAT:
+            self._write_format(HISTORY_FORMAT)
+        elif not self._format:
+            self._write_format(FORMAT)
+            self._flush_db()
+        self._flusher: Final = ThreadPoolExecutor(1, "ostraka-flush")
+        self._rewriting: Final = Compactor(families, path, post, observe, memtable)
+
+    def table(
+        self,
+        prefix: bytes,
+        cache_size: int = 0,
+        copies: Copies | None = None,
+        find_copy: FindCopy | None = None,
+        summaries: Summaries | None = None,
+    ) -> Table:
+        return Table(self, prefix, cache_size, copies, find_copy, summaries)
+
+    def use_newest_format(self) -> None:
+        if self._format == NEWEST_FORMAT:
+            return
+        try:
+            if self._families.history is None:
+                if not self._families.begin_history():
+                    return
+                self._write_format(HISTORY_FORMAT)  # The next step may fail, and the history has its family already.
+            self._families.begin_index_log()
+        except Exception as error:
+            raise self._failure(error) from error
+        self._write_format(NEWEST_FORMAT)
+        self._flusher.submit(self._flush_db)  # The first release needs this row to explain its error.
+
+    def allows_deferral(self) -> bool:
+        return self._format == NEWEST_FORMAT
+
+    def new_index_settings(self) -> bytes | None:
+        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format == NEWEST_FORMAT else None
+
+    def has_spare_room(self) -> bool:
+        return self._rewriting.has_spare_room()
+
+    @contextmanager
+    def draining_cache(self) -> Iterator[None]:
+        self._cache.set_capacity(0)  # RocksDB then evicts a few blocks for each block that it reads.
+        try:
+            yield
+        finally:
+            self._cache.set_capacity(self._cache_size)
+
+    def reference(self, key: bytes) -> bytes | None:
+        if self._families.history is None:
+            return None
+        if not self._has_references:
+            self._has_references = True
+            self.write({_MARK_KEY: self._mark}, {})
+        return self._mark + key
+
+    def flush(self, done: Flushed) -> None:
+        self._flusher.submit(self._flush, done)
+
+    def pin(self, prefix: bytes) -> Pinned:
+        return Pinned(self.view(), prefix)
+
+    def drop(self, prefix: bytes) -> None:
+        writes, stop = rocksdict.WriteBatch(raw_mode=True), successor(prefix)
+        try:
+            for family in self._families.all():
+                # RocksDB rewrites files for each deleted range, so ranges without rows are not deleted. A deleted range
+                # begins with the key of a row, because `Families.files` needs this.
+                if first := next(_Cursor(family).scan(prefix, stop), None):
+                    writes.delete_range(first[0], stop, self._families.handle_of(first[0]))
+            self._families.common.write(writes, self._options)
+            self._rewriting.live_data.range_deleted()
+        except Exception as error:
+            raise self._failure(error) from error
+
+    def live_size(self, prefix: bytes) -> int:
+        return self._rewriting.live_data.size(prefix, successor(prefix))
+
+    def uncompressed_size(self, live_size: int) -> int:
+        return self._rewriting.live_data.uncompressed(live_size)
+
+    def unflushed_size(self) -> int:
+        # The memtables have a minimum size, and RocksDB may flush them by itself.
+        return min(self._written - self._flushed, self._rewriting.unflushed())
+
+    def stalled(self) -> bool:
+        if not self._has_room:
+            self._has_room = self._rewriting.unflushed() <= self._most_unflushed and not self._rewriting.is_behind()
+        return not self._has_room
+
+    def backlog(self) -> int:
+        """Bytes that compactions will write again, and for which the disk needs free space."""
+        return self._rewriting.backlog()
+
+    def compact(self, done: Compacted) -> None:
+        self._rewriting.begin(done)
+
+    def close(self) -> None:
+        self._flusher.shutdown()
+        try:
+            self._flush_db()
+        finally:
+            self._rewriting.close()
+            self._families.close()
+
+    def write(self, batch: Batch, appended: Batch) -> None:
+        writes, handle_of = rocksdict.WriteBatch(raw_mode=True), self._families.handle_of
+        for key, row in appended.items():
+            writes.put(key, row, handle_of(key))
+        for key in sorted(batch):  # RocksDB inserts sorted keys much faster.
+            if (value := batch[key]) is None:
+                writes.delete(key, handle_of(key))
+            else:
+                writes.put(key, value, handle_of(key))
+        self._has_room = False
+        self._written += writes.size_in_bytes()
+        try:
+            self._families.common.write(writes, self._options)
+        except Exception as error:
+            raise self._failure(error) from error
+
+    def _write_format(self, number: int) -> None:
+        self.write({_FORMAT_KEY: b"%d" % number}, {})
+        self._format = number
+
+    def _flush(self, done: Flushed) -> None:
+        failure: StorageError | None = None
+        mebibytes = 1.0
+        start = perf_counter()
+        try:
+            mebibytes = max(1, self._rewriting.unflushed() / _MIB)
+            self._flush_db()
+            self._rewriting.flushed()
+        except StorageError as error:
+            failure = error
+        try:
+            self._post(partial(self._finish, done, failure, (perf_counter() - start) / mebibytes))
+        except RuntimeError:
+            return  # The event loop is closed, so no caller waits for the result.
+
+    def _finish(self, done: Flushed, failure: StorageError | None, seconds_per_mib: float) -> None:
+        if self._observe is not None:
+            self._observe("table.flush", seconds_per_mib)
+        done(failure)
+
+    def _flush_db(self) -> None:
+        try:
+            written = self._written
+            self._families.flush()
+            self._flushed = written
+            if self._delays_compactions:
+                self._families.common.set_options({"disable_auto_compactions": "false"})
+                self._delays_compactions = False
+        except Exception as error:
+            raise self._failure(error) from error
+
+
+class _Cursor:
+    """An iterator of RocksDB. It shows the rows as of its creation, and several scans can take turns with it."""
+
+    def __init__(self, family: Any) -> None:
+        self._iterator: Final = family.iter()
+        self._scans = 0
+        self._placed_by = 0  # The last scan that moved the iterator.
+
+    def scan(self, start: bytes, stop: bytes, reverse: bool = False) -> Iterator[Pair]:
+        """The rows between these keys. Raises RocksDB's errors."""
+        self._scans += 1
+        return self._rows(self._scans, start, stop, reverse)
+
+    def row(self, key: bytes) -> bytes | None:
+        """The row with this key. Raises RocksDB's errors."""
+        self._placed_by = 0
+        self._iterator.seek(key)
+        if self._iterator.valid() and self._iterator.key() == key:
+            row: bytes = self._iterator.value()
+            return row
+        self._iterator.status()
+        return None
+
+    def _rows(self, scan: int, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        iterator = self._iterator
+        valid, key_of, value_of, move = iterator.valid, iterator.key, iterator.value, iterator.next
+        self._placed_by = scan
+        if reverse:
+            move = iterator.prev
+            iterator.seek_for_prev(stop)
+            if valid() and key_of() == stop:
+                move()
+        else:
+            iterator.seek(start)
+        while valid() and start <= (key := key_of()) < stop:
+            yield key, value_of()
+            if self._placed_by != scan:
+                self._placed_by = scan
+                iterator.seek(key)
+            move()
+        iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
+
+
+class _View:
+    """The rows of all families at one moment. (rocksdict's snapshots change with later writes.)"""
+
+    def __init__(self, families: Families) -> None:
+        self._families: Final = families
+        self._cursors: Final = [_Cursor(family) for family in families.all()]
+
+    def scan(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        """The rows between these keys. Raises RocksDB's errors."""
+        if self._families.may_be_apart(start, stop):
+            return merge(*[cursor.scan(start, stop, reverse) for cursor in self._cursors], reverse=reverse)
+        return self._cursors[0].scan(start, stop, reverse)
+
+    def row(self, key: bytes) -> bytes:
+        """The row with this key, to which another row refers. Raises RocksDB's errors, also if it is missing."""
+        for cursor in reversed(self._cursors):  # Most of these rows are in the history's own family.
+            if (row := cursor.row(key)) is not None:
+                return row
+        raise _missing(key)
+
+
+class _ReaderView:
+    """A `backing.View`: it resolves references to their original rows, and raises Ostraka's errors."""
+
+    def __init__(self, reader: RocksReader, view: _View) -> None:
+        self._reader: Final = reader
+        self._view: Final = view
+
+    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
+        return self._reader.rows(self._view, start, stop, reverse)
+
+    def original(self, key: bytes) -> bytes:
+        return self._reader.original(self._view, key)
+
+
+def _keys_between(family: Any, start: bytes, stop: bytes) -> Iterator[bytes]:
+    """The keys of a family between these two. Raises RocksDB's errors."""
+    iterator = family.iter()
+    valid, key_of, move = iterator.valid, iterator.key, iterator.next
+    iterator.seek(start)
+    while valid() and (key := key_of()) < stop:
+        yield key
+        move()
+    iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
+
+
+def _missing(key: bytes) -> Exception:
+    """The error for a reference to a missing row. Its text begins like RocksDB's errors for damaged data."""
+    return Exception(f"Corruption: the row {key!r} is missing, though another one refers to it")

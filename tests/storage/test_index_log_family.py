@@ -112,7 +112,7 @@ def test_reads_find_the_log_in_both_families(history: IndexedHistory) -> None:
     store = history.store
     keys = log_keys(store._families.common) + log_keys(store._families.index_log)
     rows = [(key, store.read(key)) for key in keys]
-    assert store.keys(LOG, successor(LOG), 1000) == keys
+    assert list(store.keys(LOG, successor(LOG), 1000)) == keys
     assert list(store.items(LOG, successor(LOG), False)) == rows
     assert list(store.items(LOG, successor(LOG), True)) == rows[::-1]
     pinned = history.table.pin()

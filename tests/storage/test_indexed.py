@@ -331,7 +331,8 @@ def test_an_overwrite_reads_nothing_and_writes_no_copy(
     assert reads == []
     assert sum(key.startswith(P + b"h") for key in written) == 20 * len(KEYS)
     assert all(key.startswith((P + b"h", P + INDEX_LOG)) for key in written)
-    assert len(history.store.keys(P + INDEX_LOG, successor(P + INDEX_LOG), 100)) < 10, "old records are deleted"
+    records = list(history.store.keys(P + INDEX_LOG, successor(P + INDEX_LOG), 100))
+    assert len(records) < 10, "old records are deleted"
 
 
 def test_the_summary_of_a_pending_change_is_the_newest(history: IndexedHistory) -> None:

@@ -17,7 +17,7 @@ from versus.main import REPOSITORY, progress
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import Cluster, Node, choose_addresses
+from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 
 WRITERS = 128
 MAX_WAIT = 180.0
@@ -43,7 +43,7 @@ def until(look: Callable[[], T | None]) -> T:
     return found
 
 
-def metric(node: Node, name: str) -> float | None:
+def metric(node: MemberProcess, name: str) -> float | None:
     """The sum of all samples of this metric; None while the node does not answer."""
     try:
         page = node.fetch("/metrics")[1]
@@ -52,7 +52,7 @@ def metric(node: Node, name: str) -> float | None:
     return sum(float(value) for value in re.findall(rf"^{name}(?:{{.*?}})? (\S+)$", page, re.MULTILINE))
 
 
-def applied(node: Node) -> int | None:
+def applied(node: MemberProcess) -> int | None:
     """The last index that this node has applied; None while it does not answer."""
     try:
         with Client([node.endpoint], timeout=1.0) as client:
@@ -107,7 +107,7 @@ def from_the_log(cluster: Cluster, puts: int) -> CaughtUp:
 def by_a_snapshot(cluster: Cluster) -> CaughtUp:
     """Add a member with an empty disk after the first log entries were compacted."""
     others = [node.endpoint for node in cluster.nodes]
-    node = Node("newcomer", choose_addresses(1)[0], cluster.directory)
+    node = MemberProcess("newcomer", choose_addresses(1)[0], cluster.directory)
     with Client(others, timeout=30.0) as client:
         request = etcd.MemberAddRequest(peerURLs=[node.peer_url], isLearner=True)
         client.call("/etcdserverpb.Cluster/MemberAdd", request)

@@ -29,7 +29,7 @@ from buckets import create
 from ostraka.api import etcd
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.client import Client
-from ostraka.harness.cluster import Node
+from ostraka.harness.cluster import MemberProcess
 from ostraka.harness.proxies import Proxied
 
 BUCKET = "bench"
@@ -70,7 +70,7 @@ def main() -> None:
     print(table(HEADS, rows))
 
 
-def fill(driver: Driver, nodes: Sequence[Node], first: int, keys: int) -> None:
+def fill(driver: Driver, nodes: Sequence[MemberProcess], first: int, keys: int) -> None:
     """Write these keys through these members, in parts, because the load program stops after two minutes."""
     for start in range(first, first + keys, FILL_KEYS):
         part = min(FILL_KEYS, first + keys - start)
@@ -103,7 +103,7 @@ def await_quiet(cluster: Proxied) -> tuple[float, int]:
     return busy - began, cluster.passed_bytes - first
 
 
-def content(node: Node) -> bytes:
+def content(node: MemberProcess) -> bytes:
     """The digest of all keys and values, as this member has them."""
     found = hashlib.sha256()
     with Client([node.endpoint], timeout=30) as client:

@@ -32,7 +32,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 from tests.dashboard.browser import Browser
 
 from ostraka.client import Client, Put
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 
 KEYS_PER_TRANSACTION = 125
 PAGES = {  # The path of each page, and a text that only this view has.
@@ -95,7 +95,7 @@ def cpu_time(process: psutil.Process) -> float:
     return 0.0
 
 
-def cpu_times(node: Node, browser: Browser) -> list[float]:
+def cpu_times(node: MemberProcess, browser: Browser) -> list[float]:
     """The CPU time of the member and of the browser until now, in milliseconds."""
     assert node.pid is not None
     return [
@@ -104,7 +104,7 @@ def cpu_times(node: Node, browser: Browser) -> list[float]:
     ]
 
 
-def measure_pages(browser: Browser, node: Node) -> None:
+def measure_pages(browser: Browser, node: MemberProcess) -> None:
     """Open each page several times, and print the medians."""
     measured: dict[str, list[list[float]]] = {name: [] for name in PAGES}
     for _ in range(ROUNDS + 1):
@@ -120,7 +120,7 @@ def measure_pages(browser: Browser, node: Node) -> None:
         print(f"{name:12} {paint:8.0f} {text:8.0f} {waited:8.0f} {member:20.0f} {own:16.0f}", flush=True)
 
 
-def loads(node: Node, browser: Browser, seconds: float) -> list[float]:
+def loads(node: MemberProcess, browser: Browser, seconds: float) -> list[float]:
     """The CPU time of the member and of the browser per second, in percent."""
     before = cpu_times(node, browser)
     time.sleep(seconds)

@@ -37,7 +37,7 @@ from versus.usage import cpu_us, describe_machine, memory_kib
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
-from ostraka.harness.cluster import HOST, Cluster, Node
+from ostraka.harness.cluster import HOST, Cluster, MemberProcess
 from ostraka.transport import wire
 from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f
@@ -332,7 +332,7 @@ def quantile(took: list[float], part: int) -> float:
 class Phase:
     """The measurements of the other callers in one phase, over all rounds."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: MemberProcess) -> None:
         assert node.pid is not None
         self.pid, self.endpoint = node.pid, node.endpoint
         self.half: list[float] = []
@@ -356,7 +356,7 @@ class Phase:
         return f"{median(self.half):.1f} / {median(self.late):.1f}, {median(self.cpu):.0f}"
 
 
-def measure(attack: Attack, node: Node, seconds: float, rounds: int) -> str:
+def measure(attack: Attack, node: MemberProcess, seconds: float, rounds: int) -> str:
     """One row of the table."""
     assert node.pid is not None
     port = node.address.peer if attack.peer else node.address.client
@@ -379,7 +379,7 @@ def measure(attack: Attack, node: Node, seconds: float, rounds: int) -> str:
     return f"| {attack.name} | {without} | {beside} | {attacked} | {times:.1f} | {grown >> 10} | {disconnected.value} |"
 
 
-def leader(cluster: Cluster) -> Node:
+def leader(cluster: Cluster) -> MemberProcess:
     while True:
         for node in cluster.nodes:
             with Client([node.endpoint]) as client:

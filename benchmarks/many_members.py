@@ -8,7 +8,7 @@ only the ledger. Each other member leads one data group, is a follower in two ot
 of 256 bytes.
 
 `--put`: the CPU time in µs of all members for a put, as measured by `benchmarks/ranges.py --only puts`. The program
-measures the part of the state machines, and assigns it to the members of their groups. The gateway gets the rest.
+measures the part of the state machines, and assigns it to the members of their groups. The coordinator gets the rest.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Batch, Entry, Kind, Request, pack
 from ostraka.node.group import KEYSPACE_CACHE_BYTES
 from ostraka.sharding.commands import Decide, Execute, KeyRange, OwnedRange, Resolve, TxnId, decode_reply, encode
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.ledger import Ledger
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.shard import Shard
@@ -59,7 +59,7 @@ def main() -> None:
     options = parser.parse_args()
     costs = measure()
     execute, decide, resolve = (costs[kind] for kind in (Execute, Decide, Resolve))
-    gateway = max(0.0, options.put - REPLICAS * (execute + decide + resolve))
+    coordinator = max(0.0, options.put - REPLICAS * (execute + decide + resolve))
     others = options.put - REPLICAS * decide
     print(
         f"a replica's CPU time for a put: {execute:.0f} + {resolve:.0f} µs in a data group, {decide:.0f} in the ledger"
@@ -69,7 +69,7 @@ def main() -> None:
     print("| members | puts/s | p50 ms | CPU of the ledger's leader | CPU of the members with data |")
     print("|---:|---:|---:|---:|---:|")
     for count in options.members:
-        world = World(count, costs, gateway)
+        world = World(count, costs, coordinator)
         world.run()
         rate = len(world.latencies) * 1e9 / MEASURED
         ledger, data = world.parts()
@@ -189,11 +189,11 @@ class Group:
 class World:
     """All members, and the events to come in virtual time."""
 
-    def __init__(self, count: int, costs: dict[type, float], gateway: float) -> None:
-        """`gateway`: the CPU time in µs that the gateway needs for a put."""
+    def __init__(self, count: int, costs: dict[type, float], coordinator: float) -> None:
+        """`coordinator`: the CPU time in µs that the coordinator needs for a put."""
         self.now: Instant = 0
         self.costs = costs
-        self.gateway = gateway
+        self.coordinator = coordinator
         self.latencies: list[Duration] = []
         self.events: list[tuple[Instant, int, Callable[[], None]]] = []
         self.number = 0
@@ -221,24 +221,24 @@ class World:
     def run(self) -> None:
         others = self.parts()[1]
         for node, member in enumerate(others, start=1):
-            gateway = Gateway(LEDGER, range(LEDGER + 1, LEDGER + 1 + len(others)), node, 1)
+            coordinator = Coordinator(LEDGER, range(LEDGER + 1, LEDGER + 1 + len(others)), node, 1)
             for caller in range(CALLERS):
-                self.call(member, gateway, node * CALLERS + caller)
+                self.call(member, coordinator, node * CALLERS + caller)
         while self.now < WARMUP + MEASURED:
             self.now, _, act = heapq.heappop(self.events)
             act()
 
-    def call(self, member: Member, gateway: Gateway, key: int) -> None:
+    def call(self, member: Member, coordinator: Coordinator, key: int) -> None:
         """Put a value, and then the next one. No other caller uses the same keys."""
         began = self.now
 
         def done(_: Any) -> None:
             if self.now > WARMUP:
                 self.latencies.append(self.now - began)
-            self.call(member, gateway, key + 7919 * CALLERS * len(self.members))
+            self.call(member, coordinator, key + 7919 * CALLERS * len(self.members))
 
-        work = gateway.execute(Put(b"%03d/%d" % (key * 7919 % (len(self.members) - LEDGER_MEMBERS), key), VALUE))
-        member.work(self.gateway, partial(self.resume, work, done))
+        work = coordinator.execute(Put(b"%03d/%d" % (key * 7919 % (len(self.members) - LEDGER_MEMBERS), key), VALUE))
+        member.work(self.coordinator, partial(self.resume, work, done))
 
     def resume(self, work: Work[Any], done: Callable[[Any], None], result: Any = None) -> None:
         """Run a coordinator's work up to its next step that takes time."""

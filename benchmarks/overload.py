@@ -20,13 +20,13 @@ from hostile import leader
 from versus.usage import describe_machine, memory_kib
 
 from ostraka.api import etcd
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.transport.http2.frames import PREFIX
 
 OUTSTANDING = (64, 256, 1024, 4096)
 
 
-def handled(node: Node) -> dict[str, int]:
+def handled(node: MemberProcess) -> dict[str, int]:
     """The number of finished puts for each status."""
     found = re.findall(
         r'^grpc_server_handled_total{grpc_code="(\w+)",.*grpc_method="Put".*} (\S+)$',
@@ -36,7 +36,7 @@ def handled(node: Node) -> dict[str, int]:
     return {code: int(float(count)) for code, count in found}
 
 
-def load(node: Node, body: Path, outstanding: int, connections: int, seconds: int) -> str:
+def load(node: MemberProcess, body: Path, outstanding: int, connections: int, seconds: int) -> str:
     """One row of the table."""
     assert node.pid is not None
     connections = min(connections, outstanding)

@@ -38,7 +38,7 @@ from versus.usage import describe_machine
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import Cluster, Node, choose_addresses
+from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 
 ELECTION_TIMEOUT = 1.0  # Seconds: the default of `--election-timeout`.
 LEASE = ("--leader-lease", "1000")  # The maximal length.
@@ -88,7 +88,7 @@ def until(look: Callable[[], T | None]) -> T:
     return found
 
 
-def leader_of(clients: dict[Node, Client], after: int = -1) -> tuple[Node, int] | None:
+def leader_of(clients: dict[MemberProcess, Client], after: int = -1) -> tuple[MemberProcess, int] | None:
     """The node that leads in a term later than `after`, and its term."""
     for node, client in clients.items():
         try:
@@ -100,7 +100,7 @@ def leader_of(clients: dict[Node, Client], after: int = -1) -> tuple[Node, int] 
     return None
 
 
-def fail_over(cluster: Cluster, clients: dict[Node, Client], writer: Writer) -> Failover:
+def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Writer) -> Failover:
     """Kill the leader, and restart it after a new one serves."""
     leader, term = until(lambda: leader_of(clients))
     others = {node: client for node, client in clients.items() if node is not leader}
@@ -182,7 +182,7 @@ class Changing:
     def add(self) -> None:
         """Add a member with an empty disk, and wait until it votes."""
         self.added += 1
-        node = Node(f"more{self.added}", choose_addresses(1)[0], self.cluster.directory)
+        node = MemberProcess(f"more{self.added}", choose_addresses(1)[0], self.cluster.directory)
         self.member = self.call("MemberAdd", etcd.MemberAddRequest(peerURLs=[node.peer_url])).member.ID
         self.cluster.nodes.append(node)
         self.cluster.launch(node, ["--initial-cluster-state", "existing"])

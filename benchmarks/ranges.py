@@ -29,7 +29,7 @@ from versus.usage import cpu_us, describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Put
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 
 VALUE = 16 << 10
 PUTS_PER_TRANSACTION = 16
@@ -112,7 +112,7 @@ def value(number: int) -> bytes:
     return random.Random(number).randbytes(VALUE)
 
 
-async def all_serve(nodes: Sequence[Node], ranges: int, began: float) -> list[float]:
+async def all_serve(nodes: Sequence[MemberProcess], ranges: int, began: float) -> list[float]:
     """The time until each member has answered a linearizable read and a put in every range."""
 
     async def serves(client: AsyncClient, key: str) -> None:
@@ -124,7 +124,7 @@ async def all_serve(nodes: Sequence[Node], ranges: int, began: float) -> list[fl
             except OstrakaError:
                 await asyncio.sleep(0.02)
 
-    async def all_ranges(node: Node) -> float:
+    async def all_ranges(node: MemberProcess) -> float:
         async with AsyncClient([node.endpoint], timeout=60, keyspace="many") as client:
             await serves(client, "000/new")  # At first one caller waits: many would take CPU time from the members.
             await asyncio.gather(*(serves(client, f"{each:03d}/new") for each in range(1, ranges)))

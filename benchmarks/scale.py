@@ -27,7 +27,7 @@ from filling import AT_ONCE, VALUES, fill, key
 from versus.usage import cpu_us, describe_machine, main_thread_cpu_us, memory_kib
 
 from ostraka.client import AsyncClient, Client, Put
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 
 CALLERS, PUTS = 64, 20_000
 PUTS_IN_TRANSACTIONS = 600_000  # RocksDB compacts after eight flushes: about every 400,000 puts.
@@ -42,7 +42,7 @@ def shown(took: list[float]) -> str:
 class CpuTime:
     """Measures a member's CPU time since the creation of this object."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: MemberProcess) -> None:
         assert node.pid is not None
         self._pid = node.pid
         self._loop, self._all = main_thread_cpu_us(self._pid), cpu_us(self._pid)
@@ -52,7 +52,7 @@ class CpuTime:
         return f"{loop / puts:.1f} µs of the event loop, {(everything - loop) / puts:.1f} µs of other threads"
 
 
-def cost(node: Node, watchers: int = 0) -> str:
+def cost(node: MemberProcess, watchers: int = 0) -> str:
     """The CPU time of a put of a new key, and its latency, with CALLERS callers at once.
 
     `watchers`: the number of watches of other keys during the puts.
@@ -85,7 +85,7 @@ def cost(node: Node, watchers: int = 0) -> str:
     return f"{asyncio.run(load())}, p50/p99/worst {shown(took)} ms"
 
 
-def cost_in_transactions(node: Node, keys: int) -> str:
+def cost_in_transactions(node: MemberProcess, keys: int) -> str:
     """The CPU time of a put of an existing key, in transactions of AT_ONCE puts, with RocksDB's compactions."""
     used = CpuTime(node)
     with Client([node.endpoint], timeout=120) as client:
@@ -95,7 +95,7 @@ def cost_in_transactions(node: Node, keys: int) -> str:
     return used.per_put(PUTS_IN_TRANSACTIONS)
 
 
-def meanwhile(node: Node, work: Callable[[], object]) -> str:
+def meanwhile(node: MemberProcess, work: Callable[[], object]) -> str:
     """The latency of another client's gets and puts during this work."""
     took: list[float] = []
     done = threading.Event()
@@ -118,7 +118,7 @@ def meanwhile(node: Node, work: Callable[[], object]) -> str:
     return f"{lasted:.2f} s; calls of others p50/p99/worst {shown(took)} ms"
 
 
-def long_work(node: Node) -> None:
+def long_work(node: MemberProcess) -> None:
     """Print the latency of other calls during each kind of long work."""
     with Client([node.endpoint], timeout=600) as client:
         for name, work in (
@@ -143,7 +143,7 @@ def restart(cluster: Cluster, how: signal.Signals) -> None:
     print(f"after {how.name} it serves again in {lasted:.2f} s; {usage(node)}")
 
 
-def usage(node: Node) -> str:
+def usage(node: MemberProcess) -> str:
     assert node.pid is not None
     now, peak = memory_kib(node.pid)
     return f"{cpu_us(node.pid) / 1e6:.2f} s CPU since its start, memory {now >> 10} MiB, {peak >> 10} at most"

@@ -15,7 +15,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.harness.cluster import Node, choose_addresses
+from ostraka.harness.cluster import MemberProcess, choose_addresses
 from tests.backup.test_migration import TOOLS
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
@@ -42,7 +42,9 @@ class Operator:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.nodes = {name: Node(name, at, directory) for name, at in zip("abc", choose_addresses(3), strict=True)}
+        self.nodes = {
+            name: MemberProcess(name, at, directory) for name, at in zip("abc", choose_addresses(3), strict=True)
+        }
 
     def run(self, line: str, machine: str = "a") -> None:
         """Run a command. A server runs until `stop`."""

@@ -24,7 +24,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import Put
 from ostraka.errors import Compacted, EventsLost, PermissionDenied, Refused
-from ostraka.harness.cluster import SERVE, Cluster, Node
+from ostraka.harness.cluster import SERVE, Cluster, MemberProcess
 from tests.backup.test_restore import restored, saved
 from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable
@@ -63,7 +63,7 @@ def cluster(directory: Path, nodes: int = 1, command: Sequence[str] = SERVE, fla
     return Cluster(directory, nodes, consensus=consensus, command=command, flags=(*FLAGS, *flags))
 
 
-def restore_flags(made: Cluster, node: Node) -> list[str]:
+def restore_flags(made: Cluster, node: MemberProcess) -> list[str]:
     """The flags of a node that `snapshot restore` needs."""
     flags = made.node_flags(node)
     pairs = [(name, text) for name, text in zip(flags[::2], flags[1::2], strict=True) if "client" not in name]

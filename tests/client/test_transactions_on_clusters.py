@@ -15,7 +15,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import Unavailable
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.harness.proxies import Proxied
 from tests.conftest import CONSENSUS
 
@@ -78,18 +78,18 @@ async def test_lost_replies_cause_no_lost_or_doubled_transfer(three: Cluster) ->
     assert await balances(three) == {"bank": -total * WORKERS, **expected}
 
 
-def kill(cluster: Proxied, node: Node) -> None:
+def kill(cluster: Proxied, node: MemberProcess) -> None:
     node.kill()
     cluster.launch(node)
 
 
-def pause(cluster: Proxied, node: Node) -> None:
+def pause(cluster: Proxied, node: MemberProcess) -> None:
     node.signal(signal.SIGSTOP)
     time.sleep(2)
     node.signal(signal.SIGCONT)
 
 
-def cut_off(cluster: Proxied, node: Node) -> None:
+def cut_off(cluster: Proxied, node: MemberProcess) -> None:
     cluster.partition([node])
     time.sleep(2)
     cluster.mend()
@@ -97,7 +97,7 @@ def cut_off(cluster: Proxied, node: Node) -> None:
 
 @pytest.mark.parametrize("fail", [kill, pause, cut_off])
 async def test_a_failed_member_causes_no_lost_or_doubled_transfer(
-    three: Proxied, fail: Callable[[Proxied, Node], None]
+    three: Proxied, fail: Callable[[Proxied, MemberProcess], None]
 ) -> None:
     """The member leads one of the groups, and coordinates a third of the transactions."""
     accounts = [f"{fail.__name__}/{number}" for number in range(WORKERS)]

@@ -323,7 +323,7 @@ def test_older_members_would_not_know_the_commands() -> None:
 
 def test_pbft_clusters_have_no_users() -> None:
     table = DictTable()
-    database = Database(table, certified=True)
+    database = Database(table, byzantine=True)
     auth: AuthState = database.read(ReadAuth(), table)
     assert auth.unavailable == errors.NO_USERS_WITH_PBFT
 

@@ -138,9 +138,9 @@ def replies_to(
     return [c.decode_reply(reply) for reply in outcome.replies[0]]
 
 
-def certified() -> LocalDatabase:
+def byzantine() -> LocalDatabase:
     driver = LocalDatabase(DictTable())
-    driver.database = Database(driver.table, certified=True)
+    driver.database = Database(driver.table, byzantine=True)
     for node, urls in (*FIRST, (3, ("http://d",)), (4, ("http://e",))):
         assert replies_to(driver, node, c.InitialMembers(((node, urls),))) == [c.Done()]
     return driver
@@ -160,7 +160,7 @@ def certified() -> LocalDatabase:
     ],
 )
 def test_with_pbft_a_member_can_change_only_its_own_record(command: c.Command) -> None:
-    driver = certified()
+    driver = byzantine()
     before = dict(driver.table.rows)
     assert replies_to(driver, 1, command) == [error_messages.NOT_THE_MEMBER_ITSELF]
     assert driver.table.rows == before
@@ -168,7 +168,7 @@ def test_with_pbft_a_member_can_change_only_its_own_record(command: c.Command) -
 
 def test_a_clients_signed_request_has_no_members_permissions() -> None:
     """The member that proposes a client's request does not become its submitter."""
-    driver = certified()
+    driver = byzantine()
     key = bytes(32)
     [begun] = replies_to(driver, 2, c.RegisterSession(1), signed=key)
     assert isinstance(begun, c.SessionBegun)
@@ -178,7 +178,7 @@ def test_a_clients_signed_request_has_no_members_permissions() -> None:
 
 
 def test_a_signing_members_id_depends_on_its_key_and_urls() -> None:
-    driver = certified()
+    driver = byzantine()
     key = bytes(range(32))
     assert replies_to(driver, 1, c.AddMember(signer_id(NEW, key), NEW, False, key)) == [c.Done()]
     assert addresses(driver)[signer_id(NEW, key)] == MemberAddress(NEW, MembershipStatus.PENDING)
@@ -186,7 +186,7 @@ def test_a_signing_members_id_depends_on_its_key_and_urls() -> None:
 
 
 def test_with_pbft_one_full_member_does_not_stop_puts() -> None:
-    driver = certified()
+    driver = byzantine()
     assert replies_to(driver, 1, c.Alarm(1, True), c.Put(b"k", b"v"))[1] == c.PutDone(2, None)
     assert not driver.database.read(c.ReadStatus(), driver.table).puts_refused
     assert replies_to(driver, 2, c.Alarm(2, True), c.Put(b"k", b"v"))[1] == error_messages.NO_SPACE

@@ -48,7 +48,7 @@ def any_value(kind: inspect.Type, dice: Random, depth: int = 0) -> Any:
 @pytest.mark.parametrize("seed", range(3))
 def test_no_signed_command_stops_the_database(seed):
     dice, table = Random(seed), DictTable()
-    database, commands = Database(table, certified=True), inspect.type_info(c.decode_command.__self__.type)
+    database, commands = Database(table, byzantine=True), inspect.type_info(c.decode_command.__self__.type)
 
     def apply(index: int, request: Request) -> c.Reply:
         return c.decode_reply(database.apply(entry(index, (request,), stamp=index * SECOND // 50), table).replies[0][0])
@@ -61,4 +61,4 @@ def test_no_signed_command_stops_the_database(seed):
         if not isinstance(reply, c.Failure):
             executed.add(type(command))
     assert executed >= {c.Put, c.Range, c.Txn, c.DeleteRange, c.LeaseGrant, c.LeaseRenew}
-    assert Database(table, certified=True).digest(table) == database.digest(table)
+    assert Database(table, byzantine=True).digest(table) == database.digest(table)

@@ -97,7 +97,7 @@ def test_a_start_that_fails_in_the_programs_own_code_leaves_nothing_open(tmp_pat
     async def run(broken):
         node = Node(replicate(Counter), data_dir=tmp_path / "data")
         if broken:
-            node._make_application = lambda table, certified: {}["total"]
+            node._make_application = lambda table, byzantine: {}["total"]
         async with node:
             pass
 

@@ -224,7 +224,7 @@ class Cluster:
         return keyspace
 
     def run(self, node, work, name="orders"):
-        """Run a work of a node's gateway to its end, and return its result."""
+        """Run a work of a node's coordinator to its end, and return its result."""
         answers = []
         self.nodes[node].keyspaces.get(name).run(work, lambda *got: answers.append(got))
         self.until(lambda: answers)
@@ -234,9 +234,9 @@ class Cluster:
         return result
 
     def put(self, node, key, value):
-        return self.run(node, self.nodes[node].keyspaces.get("orders").gateway.execute(c.Put(key, value)))
+        return self.run(node, self.nodes[node].keyspaces.get("orders").coordinator.execute(c.Put(key, value)))
 
     def get(self, node, key):
         """The value of a key, read at this node; None: it does not exist."""
-        found = self.run(node, self.nodes[node].keyspaces.get("orders").gateway.read(c.Range(key)))
+        found = self.run(node, self.nodes[node].keyspaces.get("orders").coordinator.read(c.Range(key)))
         return found.kvs[0].value if found.kvs else None

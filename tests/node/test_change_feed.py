@@ -55,22 +55,22 @@ def write(local, dice, value):
     first, second = dice.sample(KEYS, 2)
     match dice.randrange(3):
         case 0:
-            return local.gateway.execute(Put(first, value))
+            return local.coordinator.execute(Put(first, value))
         case 1:
-            return local.gateway.execute(DeleteRange(first, second))
+            return local.coordinator.execute(DeleteRange(first, second))
         case _:
             writes = [Write(first, value, 0), Write(second, value, 0)]
-            return local.gateway.commit(clock(local), (), writes, dice.randbytes(16))
+            return local.coordinator.commit(clock(local), (), writes, dice.randbytes(16))
 
 
 def change_ranges(local, dice):
     """Split a range, or begin to move one to the other group."""
-    owned = dice.choice(local.run(local.gateway.snapshot()).ranges)
+    owned = dice.choice(local.run(local.coordinator.snapshot()).ranges)
     to = LEFT if owned.owners[-1][1] == RIGHT else RIGHT
     command = Split(dice.choice(KEYS)) if dice.random() < 0.5 else BeginMove(owned.start, owned.epoch, to)
     with contextlib.suppress(Refused):
-        local.run(local.gateway.change_ranges(command))
-    local.start(local.gateway.tidy())
+        local.run(local.coordinator.change_ranges(command))
+    local.start(local.coordinator.tidy())
 
 
 def stir(local, dice, rounds):
@@ -84,7 +84,7 @@ def stir(local, dice, rounds):
 
 
 def clock(local):
-    return local.run(local.gateway.snapshot()).timestamp
+    return local.run(local.coordinator.snapshot()).timestamp
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -162,12 +162,12 @@ def history():
         group.observers.append(lambda entry, outcome: changes.extend(outcome.changes))
     stir(local, dice, 3)
     compacted = clock(local)
-    local.run(local.gateway.compact(compacted))
+    local.run(local.coordinator.compact(compacted))
     for _ in range(6):
         stir(local, dice, 8)
         for _ in range(3):  # Former owners drop their copies.
             local.advance(40 * SECOND)
-            local.run(local.gateway.tidy())
+            local.run(local.coordinator.tidy())
     assert Drop in local.kinds()
     later = [(each.revision, each.key, each.old, each.new) for each in changes if each.revision > compacted]
     return local, logs, compacted, sorted(later, key=lambda event: event[:2])
@@ -197,11 +197,11 @@ def test_a_watch_gets_each_change_with_its_previous_value_however_the_groups_lag
 @pytest.mark.parametrize(("key", "start", "to"), [(b"a", b"", RIGHT), (b"z", b"m", LEFT)])
 def test_previous_values_after_a_move_come_from_the_new_owner(key, start, to):
     local = LocalKeyspace()
-    local.run(local.gateway.execute(Put(key, b"1")))
-    local.run(local.gateway.change_ranges(BeginMove(start, 1, to)))
-    local.run(local.gateway.tidy())
+    local.run(local.coordinator.execute(Put(key, b"1")))
+    local.run(local.coordinator.change_ranges(BeginMove(start, 1, to)))
+    local.run(local.coordinator.tidy())
     local.advance(SECOND)
-    *_, last = [local.run(local.gateway.execute(Put(key, value))).revision for value in (b"2", b"3")]
+    *_, last = [local.run(local.coordinator.execute(Put(key, value))).revision for value in (b"2", b"3")]
     local.advance(SECOND)
     watch = WatchOfAll(local.clock, local.groups, last)
     watch.watchers.turn()
@@ -212,10 +212,10 @@ def test_previous_values_after_a_move_come_from_the_new_owner(key, start, to):
 def test_a_key_that_is_deleted_and_put_in_one_transaction_has_both_events(kept_bytes, monkeypatch):
     monkeypatch.setattr(shard, "MAX_ENTRY_PREVIOUS_BYTES", kept_bytes)
     local = LocalKeyspace()
-    first = local.run(local.gateway.execute(Put(b"z", b"1"))).revision
+    first = local.run(local.coordinator.execute(Put(b"z", b"1"))).revision
     local.advance(SECOND)
     watch = WatchOfAll(local.clock, local.groups, first + 1)
-    local.run(local.gateway.execute(Txn((), (DeleteRange(b"y", b"\0"), Put(b"z", b"2")))))
+    local.run(local.coordinator.execute(Txn((), (DeleteRange(b"y", b"\0"), Put(b"z", b"2")))))
     local.advance(SECOND)
     watch.watchers.turn()
     assert [(old and old.value, new and new.value) for *_, old, new in watch.events] == [(b"1", None), (None, b"2")]
@@ -230,7 +230,7 @@ def test_an_undecided_transaction_delays_no_other_and_a_committed_one_all_later_
         yield Propose(LEFT, Prepare(txn, txn.start, (), (Write(b"a", b"1", 0),)))
 
     local.run(lock())
-    done = local.run(local.gateway.execute(Put(b"z", b"2")))
+    done = local.run(local.coordinator.execute(Put(b"z", b"2")))
     local.clock.run()
     assert [each[:2] for each in feed.events] in ([], [(done.revision, b"z")])
     local.advance(SECOND // 10)
@@ -250,10 +250,10 @@ def test_all_members_publish_the_same_changes_also_after_a_partition(seed):
         if number == 30:
             cluster.connect(cut_off.number)
         node = dice.choice([each for each in cluster.nodes.values() if each is not cut_off or not 15 <= number < 30])
-        gateway = node.keyspaces.get("orders").gateway
+        coordinator = node.keyspaces.get("orders").coordinator
         writes = [Write(key, b"%d" % number, 0) for key in dice.sample(KEYS, 2)]
-        start = cluster.run(node.number, gateway.snapshot()).timestamp
-        cluster.run(node.number, gateway.commit(start, (), writes, dice.randbytes(16)))
+        start = cluster.run(node.number, coordinator.snapshot()).timestamp
+        cluster.run(node.number, coordinator.commit(start, (), writes, dice.randbytes(16)))
     cluster.wait(5)
     first, second, third = [[each[:2] for each in feed.events] for feed in feeds]
     assert first == second == third and len(first) == 90

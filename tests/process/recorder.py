@@ -14,7 +14,7 @@ from typing import Any
 from ostraka.api import etcd
 from ostraka.client import Client, Status
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 
 REQUEST_TIMEOUT = 1.0  # Seconds for a request of a `Recorder`, which may fail.
 CALL_TIMEOUT = 30.0  # Seconds for other calls, which should succeed.
@@ -68,7 +68,7 @@ def fetch(endpoints: Sequence[str], timeout: float = CALL_TIMEOUT, **request: An
         return client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(**request))
 
 
-def status(node: Node, timeout: float = 1.0) -> Status | None:
+def status(node: MemberProcess, timeout: float = 1.0) -> Status | None:
     """The node's status; None if it does not answer within `timeout` seconds."""
     try:
         with Client([node.endpoint], timeout=timeout) as client:
@@ -77,7 +77,7 @@ def status(node: Node, timeout: float = 1.0) -> Status | None:
         return None
 
 
-def leader_of(nodes: Sequence[Node]) -> Node | None:
+def leader_of(nodes: Sequence[MemberProcess]) -> MemberProcess | None:
     """The node that leads the latest epoch; None if none says so."""
     claims = []
     for node in nodes:
@@ -87,9 +87,9 @@ def leader_of(nodes: Sequence[Node]) -> Node | None:
     return max(claims, key=lambda claim: claim[0], default=(0, None))[1]
 
 
-def leader(cluster: Cluster) -> Node:
+def leader(cluster: Cluster) -> MemberProcess:
     """The node that leads. Waits until there is one."""
-    found: list[Node] = []
+    found: list[MemberProcess] = []
 
     def known() -> bool:
         node = leader_of(cluster.nodes)
@@ -229,7 +229,7 @@ State = tuple[int, dict[bytes, Pair]]
 """Revision, and all keys."""
 
 
-def contents(node: Node) -> State:
+def contents(node: MemberProcess) -> State:
     """The node's revision and keys. Raises NotExecuted, OutcomeUnknown."""
     reply = fetch([node.endpoint], key=b"\0", range_end=b"\0", serializable=True)
     pairs = {kv.key: Pair(kv.value, kv.create_revision, kv.mod_revision, kv.version) for kv in reply.kvs}

@@ -28,7 +28,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, until
@@ -245,7 +245,7 @@ def test_alerts_fire_only_when_leaders_change_or_members_are_lost(tmp_path: Path
             assert "etcdHighNumberOfFailedProposals" in firing(before, read(cluster), tmp_path)
 
 
-async def put_many(node: Node, count: int) -> list[object]:
+async def put_many(node: MemberProcess, count: int) -> list[object]:
     """Put many values at once. Returns the results and errors."""
     async with AsyncClient([node.endpoint], timeout=20) as client:
         return await asyncio.gather(*[client.put("key", b"value") for _ in range(count)], return_exceptions=True)

@@ -13,7 +13,7 @@ from ostraka.backup import bucket_file
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.client.buckets import plain
-from ostraka.harness.cluster import Node
+from ostraka.harness.cluster import MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
@@ -28,12 +28,12 @@ pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have 
 class Saving(Proxied):
     """A cluster whose first member saves regular backups to the directory `saved`."""
 
-    def node_flags(self, node: Node) -> list[str]:
+    def node_flags(self, node: MemberProcess) -> list[str]:
         saves = ["--backup-dir", str(self.directory / "saved"), "--backup-interval", "2s", "--backup-keep", "2"]
         return super().node_flags(node) + saves * (node is self.nodes[0])
 
 
-def id_of(node: Node) -> str:
+def id_of(node: MemberProcess) -> str:
     identity = read_identity(DirectoryFiles(node.data))
     assert identity is not None
     return f"{identity.member:x}"

@@ -9,7 +9,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.server.process.server import TABLE_DIRECTORY
 from ostraka.storage.table.damage import ASIDE
 from ostraka.storage.table.rocks_store import RocksStore
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="its members compare
 MAINTENANCE = "/etcdserverpb.Maintenance/"
 
 
-def falsify(node: Node, old: bytes, new: bytes) -> None:
+def falsify(node: MemberProcess, old: bytes, new: bytes) -> None:
     """Replace these bytes in all rows of a stopped node's table. The checksums are correct afterwards."""
     store = RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)
     changed = {key: value.replace(old, new) for key, value in store.items(b"\0", b"\xff", False) if old in value}
@@ -35,7 +35,7 @@ def stored(cluster: Cluster) -> None:
     with Client(cluster.endpoints) as client:
         client.put("key", "the truth")
 
-    def newest(node: Node) -> bool:
+    def newest(node: MemberProcess) -> bool:
         with Client([node.endpoint]) as client:
             alarm = etcd.AlarmRequest(action="ACTIVATE", memberID=5, alarm="NOSPACE")
             try:
@@ -51,7 +51,7 @@ def stored(cluster: Cluster) -> None:
         until(lambda node=node: newest(node), "all members know the newest commands", cluster)
 
 
-def read(node: Node) -> bytes:
+def read(node: MemberProcess) -> bytes:
     with Client([node.endpoint]) as client:
         found = client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"key", serializable=True))
     return bytes(found.kvs[0].value)

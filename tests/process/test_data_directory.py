@@ -18,7 +18,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.harness.cluster import Cluster, Node, free_ports
+from ostraka.harness.cluster import Cluster, MemberProcess, free_ports
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
@@ -32,7 +32,7 @@ REFUSED = "is registered for it"
 SEGMENT = "wal-0000000000000001"
 
 
-def log_after_failure(node: Node) -> str:
+def log_after_failure(node: MemberProcess) -> str:
     """The log of a node that must stop by itself with an error."""
     assert node.process is not None
     try:

@@ -11,7 +11,7 @@ import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import FAST, Start
 from tests.process.lying_server import COMPACTS
@@ -25,7 +25,7 @@ NEEDS_LOG_RECOVERY = pytest.mark.skipif(
 SERVER = (sys.executable, "-P", str(Path(__file__).with_name("lying_server.py")), "serve")
 
 
-def flip_a_bit(node: Node) -> int:
+def flip_a_bit(node: MemberProcess) -> int:
     """Flip a bit in the middle of the log, and return its offset."""
     path = node.data / SEGMENT
     offset = len(path.read_bytes().rstrip(b"\0")) // 2
@@ -113,7 +113,7 @@ def make_unreadable(file: Path) -> None:
     file.symlink_to("/proc/self/mem")
 
 
-def put_and_damage(cluster: Cluster, node: Node, short: bool, damage: Callable[[Path], None]) -> None:
+def put_and_damage(cluster: Cluster, node: MemberProcess, short: bool, damage: Callable[[Path], None]) -> None:
     """Put 60 keys, kill this member, and damage its table. `short`: first wait until its log has lost its beginning."""
     for number in range(60):
         put(cluster.endpoints, b"key%02d" % number, b"v" * 1000)

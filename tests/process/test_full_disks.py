@@ -19,7 +19,7 @@ from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.consensus.quorum import faulty
 from ostraka.errors import Compacted, NoSpace, OstrakaError, OutcomeUnknown, Overloaded
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.server.tasks.disk_space import (
     FULL_SCALE_BYTES,
     MIN_FREE_BYTES,
@@ -67,7 +67,7 @@ def on_disks(tmp_path: Path, nodes: int, disk: int) -> Iterator[Cluster]:
             subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-def fill(node: Node, left: int) -> Path:
+def fill(node: MemberProcess, left: int) -> Path:
     """Fill the disk with another file until only `left` bytes are free."""
     ballast = node.data / "ballast"
     with ballast.open("wb") as file:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.client import Client
-from ostraka.harness.cluster import Address, Cluster, Node, free_ports
+from ostraka.harness.cluster import Address, Cluster, MemberProcess, free_ports
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND
@@ -29,7 +29,7 @@ def test_calls_watches_and_pages_pass_through_the_proxy(tmp_path: Path) -> None:
     tls = context(authority)
     with Cluster(tmp_path / "cluster", size(1), command=COMMAND, flags=flags(authority), tls=tls) as cluster:
         cluster.start()
-        proxy = Node("proxy", Address(*free_ports(2)), tmp_path, tls)
+        proxy = MemberProcess("proxy", Address(*free_ports(2)), tmp_path, tls)
         proxy.launch(list(map(str, (program, proxy.endpoint, cluster.nodes[0].client_url, authority.ca_file, *files))))
         try:
             until(proxy.healthy, "the proxy passes on a health check")

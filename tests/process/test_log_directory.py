@@ -6,14 +6,14 @@ import shutil
 from pathlib import Path
 
 from ostraka.client import Client
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.storage.log.log_directory import choose_log_directory
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 
 
-def error(cluster: Cluster, node: Node, *flags: str) -> str:
+def error(cluster: Cluster, node: MemberProcess, *flags: str) -> str:
     """Start a node that refuses to start, and return the reason."""
     cluster.launch(node, flags)
     assert node.process is not None and node.process.wait(30) == 1

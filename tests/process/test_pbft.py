@@ -23,7 +23,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import NotSupported
-from ostraka.harness.cluster import HOST, Cluster, Node, free_ports
+from ostraka.harness.cluster import HOST, Cluster, MemberProcess, free_ports
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.certificates import Authority
 from tests.preloaded import run
@@ -61,7 +61,7 @@ def etcdctl(endpoint: str, *words: str) -> str:
     return done.stdout
 
 
-def lie_is_proven(cluster: Cluster, liar: Node, endpoint: str) -> bool:
+def lie_is_proven(cluster: Cluster, liar: MemberProcess, endpoint: str) -> bool:
     """Return True if `ostraka evidence` finds proof against the liar in the data of another member.
 
     Members ignore votes that arrive after a quorum has decided, so each call writes another key to vote on.

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.harness.proxies import Proxied
 from tests.process.conftest import FAST
 from tests.process.recorder import Fate, Recorder, leader, leader_of, until, verify
 from tests.process.test_faults import cut_the_power, kill_the_leader, stop_the_leader_for_a_while
 
 
-def part(cluster: Proxied, side: list[Node]) -> None:
+def part(cluster: Proxied, side: list[MemberProcess]) -> None:
     """Cut all links between these nodes and the others."""
     others = [node for node in cluster.nodes if node not in side]
     cluster.cut([link for one in side for other in others for link in ((one, other), (other, one))])

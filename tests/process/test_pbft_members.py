@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ostraka.harness.cluster import Cluster, Node, choose_addresses
+from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, NO_KEY, TOO_FEW_VOTERS
 from ostraka.transport.keys import add_key
 from tests.preloaded import run
@@ -41,11 +41,11 @@ def voters(cluster: Cluster) -> dict[str, bool]:
     return {each["name"]: not each.get("isLearner") for each in members if "name" in each}
 
 
-def add(cluster: Cluster, name: str) -> Node:
+def add(cluster: Cluster, name: str) -> MemberProcess:
     """Add a member, which begins as a learner."""
     assert cluster.keys is not None
     key = add_key(cluster.keys, name)
-    node = Node(name, choose_addresses(1)[0], cluster.directory)
+    node = MemberProcess(name, choose_addresses(1)[0], cluster.directory)
     change(cluster, "add", name, f"--peer-urls={node.peer_url}", f"--key={key.hex()}")
     cluster.nodes.append(node)
     cluster.launch(node, ["--initial-cluster-state", "existing"])
@@ -53,7 +53,7 @@ def add(cluster: Cluster, name: str) -> Node:
     return node
 
 
-def remove(cluster: Cluster, node: Node) -> None:
+def remove(cluster: Cluster, node: MemberProcess) -> None:
     change(cluster, "remove", node.name)
     cluster.nodes.remove(node)
     until(lambda: node.pid is None, f"{node.name} ends", cluster)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.client import Client
-from ostraka.harness.cluster import SERVE, Cluster, Node
+from ostraka.harness.cluster import SERVE, Cluster, MemberProcess
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader_of, until
 
@@ -24,7 +24,7 @@ def one_accepts(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def lacks_a_leader(node: Node) -> bool:
+def lacks_a_leader(node: MemberProcess) -> bool:
     with contextlib.suppress(OSError):
         return node.fetch("/health")[0] == 503
     return False

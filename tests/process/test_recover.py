@@ -16,7 +16,7 @@ from ostraka.backup.contents import newest_pairs, open_backup
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import EventsLost, NotExecuted, OstrakaError, OutcomeUnknown
-from ostraka.harness.cluster import Cluster, Node, choose_addresses
+from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.read_only import ReadOnlyStore
@@ -34,7 +34,7 @@ def cluster_of(directory: Path) -> int:
     return identity.cluster
 
 
-def has_newest_format(node: Node) -> bool:
+def has_newest_format(node: MemberProcess) -> bool:
     table = ReadOnlyStore(node.data / TABLE_DIRECTORY)
     try:
         return table.read(b"\0format") == b"%d" % NEWEST_FORMAT
@@ -42,7 +42,7 @@ def has_newest_format(node: Node) -> bool:
         table.close()
 
 
-def voters(node: Node) -> int:
+def voters(node: MemberProcess) -> int:
     with Client([node.endpoint], timeout=10.0) as client:
         members = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest()).members
     return sum(not each.isLearner for each in members)
@@ -114,7 +114,7 @@ def test_half_of_the_members_continue_as_a_new_cluster(
     with Client([first.endpoint], timeout=10.0) as client, pytest.raises(EventsLost):
         next(iter(client.watch(b"1", start_revision=revision + 1)))
     for name in added:
-        node = Node(name, choose_addresses(1)[0], cluster.directory)
+        node = MemberProcess(name, choose_addresses(1)[0], cluster.directory)
         assert main(["member", "add", name, "--peer-urls", node.peer_url, "--endpoints", first.endpoint]) == 0
         cluster.nodes.append(node)
         cluster.launch(node, ["--initial-cluster-state", "existing"])

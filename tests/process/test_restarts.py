@@ -12,7 +12,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.harness.cluster import SERVE, Node, choose_addresses
+from ostraka.harness.cluster import SERVE, MemberProcess, choose_addresses
 from ostraka.node.recovery.rollback import OLDER_COPY
 from tests.process.conftest import FAST
 from tests.process.recorder import until
@@ -63,7 +63,7 @@ def test_a_rolling_restart_under_load_causes_no_unknown_outcome(start):
 
 def test_a_member_joins_with_the_printed_flags_is_ready_as_a_voter_and_ends_with_0(start, capsys, tmp_path):
     cluster = start(1, "raft")
-    node, endpoints = Node("new", *choose_addresses(1), tmp_path), ("--endpoints", cluster.endpoints[0])
+    node, endpoints = MemberProcess("new", *choose_addresses(1), tmp_path), ("--endpoints", cluster.endpoints[0])
     assert main(["member", "add", "new", "--peer-urls", node.peer_url, *endpoints]) == 0
     flags = shlex.split(capsys.readouterr().out.split("flags:")[1].replace("\\\n", ""))
     clients = ("--listen-client-urls", node.client_url, "--advertise-client-urls", node.client_url)

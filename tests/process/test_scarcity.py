@@ -14,7 +14,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import Client
-from ostraka.harness.cluster import HOST, SERVE, Cluster, Node
+from ostraka.harness.cluster import HOST, SERVE, Cluster, MemberProcess
 from tests.conftest import size
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import put, until
@@ -106,7 +106,7 @@ def test_a_jump_of_the_wall_clock_does_no_harm(tmp_path: Path) -> None:
     wrong.write_text("0")
     command = ("env", f"LD_PRELOAD={shim}", f"WALL_CLOCK={wrong}", *SERVE)
 
-    def clock(node: Node) -> float:
+    def clock(node: MemberProcess) -> float:
         [line] = [
             each for each in node.fetch("/metrics", 30)[1].splitlines() if each.startswith("ostraka_clock_seconds ")
         ]

@@ -17,7 +17,7 @@ import pytest
 import ostraka
 from ostraka.client import Client
 from ostraka.consensus.engines import ENGINES
-from ostraka.harness.cluster import Cluster, ClusterFailed, Node
+from ostraka.harness.cluster import Cluster, ClusterFailed, MemberProcess
 from tests.conftest import CONSENSUS
 from tests.process.conftest import FAST
 from tests.process.lying_server import COMPACTS, LEFT_OUT
@@ -28,7 +28,7 @@ KEYS = 60
 VALUE = b"v" * 1000  # Large enough for several log segments.
 
 
-def write_keys(cluster: Cluster) -> Node:
+def write_keys(cluster: Cluster) -> MemberProcess:
     """Start the first member alone, and acknowledge some writes."""
     cluster.start()
     with Client(cluster.endpoints) as client:
@@ -58,7 +58,7 @@ def crash_before_any_write(cluster: Cluster) -> None:
     first.kill()
 
 
-def answers(node: Node) -> bool:
+def answers(node: MemberProcess) -> bool:
     try:
         return node.fetch("/version")[0] == 200
     except OSError:

@@ -20,7 +20,7 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.client.diagnosis import fetch
-from ostraka.harness.cluster import SERVE, Address, Cluster, Node, environment, free_ports
+from ostraka.harness.cluster import SERVE, Address, Cluster, MemberProcess, environment, free_ports
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND, FAST
@@ -63,7 +63,7 @@ def etcdctl(authority: Authority, endpoints: str, *words: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[Node]:
+def one(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[MemberProcess]:
     """A server that requires client certificates, and has a second port without TLS."""
     directory = tmp_path_factory.mktemp("one")
     (port,) = free_ports(1)
@@ -75,7 +75,7 @@ def one(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Itera
         yield node
 
 
-def test_grpcio_and_http_clients_use_the_same_port(one: Node, authority: Authority) -> None:
+def test_grpcio_and_http_clients_use_the_same_port(one: MemberProcess, authority: Authority) -> None:
     here = authority.directory
     files = (authority.ca_file, here / "alice.key", here / "alice.crt")
     with grpc.secure_channel(
@@ -86,7 +86,7 @@ def test_grpcio_and_http_clients_use_the_same_port(one: Node, authority: Authori
     assert one.fetch("/health", 30) == (200, '{"health":"true","reason":""}')
 
 
-def test_calls_without_tls_get_an_error_that_names_the_mistake(one: Node) -> None:
+def test_calls_without_tls_get_an_error_that_names_the_mistake(one: MemberProcess) -> None:
     with socket.create_connection((one.address.host, one.address.client)) as connection:
         connection.sendall(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n")
         reply = connection.makefile("rb").read().decode()
@@ -96,7 +96,7 @@ def test_calls_without_tls_get_an_error_that_names_the_mistake(one: Node) -> Non
     assert "this port requires TLS: use https://" in error.value.details()
 
 
-def test_a_call_with_tls_to_a_plain_port_is_answered_and_logged(one: Node) -> None:
+def test_a_call_with_tls_to_a_plain_port_is_answered_and_logged(one: MemberProcess) -> None:
     port = int(one.process.args[-1].rpartition(":")[2])  # type: ignore[union-attr, index]
     with (
         pytest.raises(ssl.SSLError, match="WRONG_VERSION_NUMBER"),
@@ -106,7 +106,7 @@ def test_a_call_with_tls_to_a_plain_port_is_answered_and_logged(one: Node) -> No
     until(lambda: "127.0.0.1: this port has no TLS: use http://" in one.output(), "the server logs the mistake")
 
 
-def test_a_client_without_a_certificate_is_told_that_it_needs_one(one: Node, authority: Authority) -> None:
+def test_a_client_without_a_certificate_is_told_that_it_needs_one(one: MemberProcess, authority: Authority) -> None:
     anonymous = ssl.create_default_context(cafile=str(authority.ca_file))
     with (
         socket.create_connection((one.address.host, one.address.client)) as connection,
@@ -195,7 +195,7 @@ def test_members_survive_a_crash_and_a_renewal_and_a_new_member_joins(tmp_path: 
         assert all("renewed certificates are in use" in node.output() for node in cluster.nodes[1:])
         if cluster.keys:  # The join of a PBFT member needs a key, too: see test_pbft_members.py.
             return
-        new = Node("n4", Address(*free_ports(2)), cluster.directory, cluster.tls)
+        new = MemberProcess("n4", Address(*free_ports(2)), cluster.directory, cluster.tls)
         etcdctl(authority, endpoints, "member", "add", "n4", f"--peer-urls={new.peer_url}")
         cluster.nodes.append(new)
         cluster.launch(new, ["--initial-cluster-state", "existing"])

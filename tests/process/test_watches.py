@@ -14,7 +14,7 @@ import grpc
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.checkers.watch import Event, Pair, Request, Response, Watch, check
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.process.conftest import Start
 from tests.process.recorder import Fate, Recorder, put, settled, until, verify
 from tests.process.test_faults import cut_the_power, kill_a_follower, kill_the_leader
@@ -62,7 +62,7 @@ def creation(request: Request) -> Any:
 class Watcher:
     """Watches one range in its own thread. When its stream breaks, it continues at another node."""
 
-    def __init__(self, nodes: Sequence[Node], request: Request) -> None:
+    def __init__(self, nodes: Sequence[MemberProcess], request: Request) -> None:
         self.request = request
         self.records: list[Watch] = []
         self.reached = request.start - 1  # The last revision that it has received.
@@ -93,7 +93,7 @@ class Watcher:
                 self.breaks += 1
                 time.sleep(0.05)
 
-    def _listen(self, channel: grpc.Channel, node: Node) -> None:
+    def _listen(self, channel: grpc.Channel, node: MemberProcess) -> None:
         method = METHODS[WATCH]
         asked = self._asked = queue.SimpleQueue()
         asked.put(creation(self._continued()))
@@ -116,7 +116,7 @@ class Watcher:
         )
 
 
-def history(node: Node, revision: int) -> list[Event]:
+def history(node: MemberProcess, revision: int) -> list[Event]:
     """All events up to this revision, from this node."""
     watcher = Watcher([node], EVERYTHING)
     until(lambda: watcher.reached >= revision, f"{node.name} has told all")

@@ -137,7 +137,7 @@ class ScriptedGroup:
         self.turn_count = 0
         self.broken: StorageError | None = None
         self.role = "leader"
-        self.certified = False
+        self.byzantine = False
         self.initial_members = MEMBERS.everyone()
         self.observers: list[Callable[[Entry, Outcome], None]] = []
         self.notice_observers: list[Callable[[Entry, Outcome], None]] = []

@@ -141,15 +141,15 @@ def test_the_history_of_sharded_keyspaces_is_compacted_by_the_same_rules(
     monkeypatch.setattr(OpenKeyspace, "is_leader", True)
     world.member.state_size, world.member.disk_headroom = lambda: 10, headroom
     for number in range(30):
-        world.local.run(world.local.gateway.execute(c.Put(b"k", b"%d" % number)))
-    last = world.local.run(world.local.gateway.snapshot()).timestamp
+        world.local.run(world.local.coordinator.execute(c.Put(b"k", b"%d" % number)))
+    last = world.local.run(world.local.coordinator.snapshot()).timestamp
     AutoCompaction(world.member, Retention(age=24 * HOUR, only_when_full=True)).start()
     for _ in range(25):
         world.host.pass_time(HOUR)
         world.local.advance(SECOND)
     assert orders.compaction() == ((0, False) if headroom == 90 else (last, False))
     for _ in range(3):
-        world.local.run(world.local.gateway.tidy())
+        world.local.run(world.local.coordinator.tidy())
     assert orders.compaction() == ((0, False) if headroom == 90 else (last, False))
-    old = world.local.run(world.local.gateway.read(c.Range(b"k"), last - 5))
+    old = world.local.run(world.local.coordinator.read(c.Range(b"k"), last - 5))
     assert isinstance(old, c.RangeDone if headroom == 90 else c.Failure)

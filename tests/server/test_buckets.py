@@ -57,7 +57,7 @@ def end(world, path, request, **metadata):
 
 
 def test_pbft_refuses_buckets_with_the_reason(world):
-    world.group.certified = True
+    world.group.byzantine = True
     status, text = end(world, CREATE, etcd.BucketCreateRequest(name="hits"))
     assert status == Status.UNIMPLEMENTED and "replicas trust each other, so one faulty member could change" in text
 

@@ -530,7 +530,7 @@ def test_registered_peer_urls_replace_the_initial_ones():
 
 def lying(*voters: int, **others: Any) -> World:
     world = cluster_of(*voters, **others)
-    world.group.certified = True
+    world.group.byzantine = True
     keys = tuple((node, bytes([node % 256]) * 32) for node in voters)
     world.group.meta = world.group.meta.__class__(0, world.group.applied, 0, Members(voters, keys=keys))
     return world

@@ -142,7 +142,7 @@ def test_a_running_work_does_not_read_the_emptied_tables(cluster):
 
     def slow_read():
         yield Pause(SECOND)
-        return (yield from keyspace.gateway.read(c.Range(b"k"), 1))
+        return (yield from keyspace.coordinator.read(c.Range(b"k"), 1))
 
     keyspace.run(slow_read(), lambda found, error: results.append(error))
     replace_keyspace(Served(cluster, 1))
@@ -151,7 +151,7 @@ def test_a_running_work_does_not_read_the_emptied_tables(cluster):
 
 def test_no_empty_backup_is_made_of_a_keyspace_that_was_deleted_meanwhile(cluster):
     keyspace = cluster.nodes[1].keyspaces.get("orders")
-    timestamp = cluster.run(1, keyspace.gateway.complete_snapshot()).timestamp
+    timestamp = cluster.run(1, keyspace.coordinator.complete_snapshot()).timestamp
     replace_keyspace(Served(cluster, 1))
     cluster.wait(1)
     with pytest.raises(StorageError, match="was deleted"):

@@ -14,7 +14,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.harness.cluster import Cluster, Node, choose_addresses
+from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 
 from .test_with_etcds_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
@@ -177,9 +177,9 @@ class Grown:
             check=True,
         ).stdout
 
-    def node(self, name: str) -> Node:
+    def node(self, name: str) -> MemberProcess:
         """A node to be added."""
-        node = Node(name, choose_addresses(1)[0], self.cluster.directory)
+        node = MemberProcess(name, choose_addresses(1)[0], self.cluster.directory)
         self.cluster.nodes.append(node)
         return node
 

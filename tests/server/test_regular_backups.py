@@ -29,7 +29,7 @@ def world(monkeypatch):
     monkeypatch.setattr(regular_backups, "BackupProcess", process)
     orders = SimpleNamespace(
         keyspace=SimpleNamespace(name="orders", ledger=2),
-        gateway=SimpleNamespace(complete_snapshot=lambda: None),
+        coordinator=SimpleNamespace(complete_snapshot=lambda: None),
         run=lambda work, done: done(SimpleNamespace(timestamp=7), None),
     )
     host = SimpleNamespace(
@@ -70,6 +70,8 @@ def test_a_deleted_keyspace_does_not_prevent_the_backups_of_the_others(world):
         orders.run(work, done)
 
     world.keyspaces["deleted"] = orders
-    world.keyspaces["last"] = SimpleNamespace(keyspace=orders.keyspace, gateway=orders.gateway, run=delete_another)
+    world.keyspaces["last"] = SimpleNamespace(
+        keyspace=orders.keyspace, coordinator=orders.coordinator, run=delete_another
+    )
     world.backups.start()
     assert not world.results, "orders has a backup"

@@ -462,7 +462,7 @@ def test_events_wait_until_the_member_knows_the_newest_permissions(world, users)
     world.settle()
     newer = world.member.access.state.version + 2
     world.local.run(require(LEDGER, newer))
-    world.local.run(permitted(LEDGER, newer, world.local.gateway.execute(Put(b"k", b"secret"))))
+    world.local.run(permitted(LEDGER, newer, world.local.coordinator.execute(Put(b"k", b"secret"))))
     let_events_arrive(world)
     assert stream.heard[0].created and len(stream.heard) == 1
     revoke = InKeyspace("orders", RoleRevokePermission("ab", b"k", b"p"))
@@ -660,7 +660,7 @@ def test_keyspaces_are_created_and_listed(world):
 
 
 def test_pbft_refuses_sharded_keyspaces(world):
-    world.group.certified = True
+    world.group.byzantine = True
     for path, request in (
         (CREATE, etcd.KeyspaceCreateRequest(name="logs", sharded=True)),
         ("/ostraka.v1.Keyspaces/Delete", etcd.KeyspaceDeleteRequest(name="logs")),
@@ -692,7 +692,7 @@ def test_ranges_are_split_moved_and_merged_while_they_are_watched(world):
     for _ in range(200):
         if ranges(world) == [(b"", 2), (b"b", 3), (b"m", 3)]:
             break
-        world.local.run(world.local.gateway.tidy())
+        world.local.run(world.local.coordinator.tidy())
     last = world.sharded(PUT, etcd.PutRequest(key=b"c", value=b"2")).header.revision
     let_events_arrive(world)
     assert events(stream) == [(first, b"c", b"1", None), (last, b"c", b"2", b"1")]
@@ -711,7 +711,7 @@ def test_ranges_are_split_moved_and_merged_while_they_are_watched(world):
 def test_the_port_of_a_keyspace_names_it_in_each_call(world):
     world.server = ServerConnection(port_router(world.member, world.router, "orders"), lambda: None, 0)
     world.end(PUT, SET)
-    assert world.open["orders"].run(world.local.gateway.snapshot(), lambda found, error: None) is None
+    assert world.open["orders"].run(world.local.coordinator.snapshot(), lambda found, error: None) is None
     assert world.end(RANGE, GET, **{KEYSPACE: "default"}).count == 1, "the port decides"
     assert world.end(STATUS, etcd.StatusRequest()).version
     status, text = world.end(MEMBERS, etcd.MemberListRequest())

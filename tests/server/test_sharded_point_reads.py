@@ -84,7 +84,7 @@ def test_reads_of_one_turn_share_a_read_index(monkeypatch):
 def test_a_key_is_read_at_once_only_if_the_answer_is_final():
     world = ShardedWorld()
     local, keyspace = world.local, world.open["orders"]
-    local.run(local.gateway.execute(Put(b"x", b"v")))
+    local.run(local.coordinator.execute(Put(b"x", b"v")))
     assert keyspace.read_now(local.groups[LEDGER].query(ReadClock()), b"x") is None, "a committed write is no version"
     local.advance(SECOND)
     snapshot = local.groups[LEDGER].query(ReadClock())

@@ -1,6 +1,6 @@
 """Clients of the worlds, and the check that their transactions are strictly serializable.
 
-A client's program is a generator: it yields functions that get a `Gateway` and return its work, and receives the
+A client's program is a generator: it yields functions that get a `Coordinator` and return its work, and receives the
 results. `Transaction` does what the client library does: it remembers what was read and will be written.
 
 `check_order` knows the order of all transactions, since their timestamps show it. So it needs no search, and also sees
@@ -18,7 +18,7 @@ from ostraka.checkers.history import Event, Type
 from ostraka.database.commands import Failure, Range
 from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown, Refused
 from ostraka.sharding.commands import KeyRange, Write
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 
 from .worlds import World
 
@@ -42,7 +42,7 @@ class Transaction:
     def range(self, first: bytes, end: bytes) -> Program:
         """The keys and values from `first` up to `end`."""
         query = Range(first, end)
-        found = yield lambda gateway: gateway.read(query, self.start)
+        found = yield lambda coordinator: coordinator.read(query, self.start)
         if isinstance(found, Failure):
             raise Refused(found.message)
         self.start = self.start or found.revision
@@ -148,7 +148,7 @@ class Clients:
         attempt = Transaction(b"")
         attempt.writes = {command.key: command.value}
         operation.attempts.append(attempt)
-        done = yield lambda gateway: gateway.execute(command)
+        done = yield lambda coordinator: coordinator.execute(command)
         if isinstance(done, Failure):
             raise OutcomeUnknown(done.message) if done.outcome_unknown else Refused(done.message)
         operation.revision = done.revision
@@ -166,7 +166,7 @@ class Clients:
                 if (
                     not transaction.start
                 ):  # Otherwise, nothing would show that a repeated call is more than an hour old.
-                    transaction.start = (yield Gateway.snapshot).timestamp
+                    transaction.start = (yield Coordinator.snapshot).timestamp
             except (NotExecuted, OutcomeUnknown):
                 transaction.writes = {}
                 continue  # Only reads have failed.
@@ -189,7 +189,9 @@ class Clients:
         unknown = False
         for _ in range(MAX_ATTEMPTS):
             try:
-                committed = yield lambda gateway: gateway.commit(transaction.start, reads, writes, request, first_start)
+                committed = yield lambda coordinator: coordinator.commit(
+                    transaction.start, reads, writes, request, first_start
+                )
             except Conflict:
                 raise
             except (NotExecuted, OutcomeUnknown) as error:

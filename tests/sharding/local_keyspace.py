@@ -14,7 +14,7 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.sharded import machines
 from ostraka.node.keyspaces.step_runner import StepRunner
 from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.node.scripted import ManualClock, ManualDisk, ManualNetwork
@@ -48,7 +48,7 @@ class LocalKeyspace:
         }
         self.host.start()
         self.runner = StepRunner(self.host, self.groups, 5 * SECOND)
-        self.gateway = Gateway(LEDGER, (LEFT, RIGHT), 1, 1)
+        self.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 1)
         self.syncs = 0
         self.advance(3 * SECOND)  # Elect leaders.
         self.proposed = []  # All commands since then, in their order.

@@ -63,14 +63,14 @@ def test_a_loaded_group_gives_half_of_its_keys_to_the_other(monkeypatch: pytest.
     keyspace = LocalKeyspace()
     for group in (LEFT, RIGHT):
         keyspace.groups[group].observers.append(
-            lambda entry, outcome: keyspace.gateway.balancer.observe(outcome.changes)
+            lambda entry, outcome: keyspace.coordinator.balancer.observe(outcome.changes)
         )
     keys = [b"a%02d" % number for number in range(20)]
     for _ in range(25):
-        keyspace.finish(*[keyspace.start(keyspace.gateway.execute(Put(key, bytes(100)))) for key in keys])
-        keyspace.run(keyspace.gateway.tidy())
+        keyspace.finish(*[keyspace.start(keyspace.coordinator.execute(Put(key, bytes(100)))) for key in keys])
+        keyspace.run(keyspace.coordinator.tidy())
         keyspace.advance(SECOND)
     owned = keyspace.groups[LEDGER].query(ReadClock()).ranges
     of_right = [key for key in keys if [each for each in owned if each.start <= key][-1].owners[-1][1] == RIGHT]
     assert 5 <= len(of_right) <= 15, owned
-    assert [pair.key for pair in keyspace.run(keyspace.gateway.read(Range(b"\0", b"\0"))).kvs] == keys
+    assert [pair.key for pair in keyspace.run(keyspace.coordinator.read(Range(b"\0", b"\0"))).kvs] == keys

@@ -43,7 +43,7 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
-from ostraka.sharding.coordinator import Committed, Gateway
+from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.steps import Ask, Propose
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
@@ -66,7 +66,7 @@ def put(name, value):
 
 def values(keyspace, at=0):
     """All keys with their values, from all groups."""
-    found = keyspace.run(keyspace.gateway.read(ALL, at))
+    found = keyspace.run(keyspace.coordinator.read(ALL, at))
     return {pair.key.decode(): pair.value.decode() for pair in found.kvs}
 
 
@@ -88,7 +88,7 @@ def prepare(keyspace, txn, name, first_start=0):
 
 def test_a_put_needs_two_rounds_before_its_answer_and_one_afterwards(keyspace):
     before = keyspace.syncs
-    assert keyspace.run(keyspace.gateway.execute(Put(b"z", b"1"))) == PutDone(2)
+    assert keyspace.run(keyspace.coordinator.execute(Put(b"z", b"1"))) == PutDone(2)
     assert keyspace.syncs == before + 2
     assert keyspace.kinds() == [Execute, Decide]
     keyspace.advance(MILLISECOND)
@@ -97,31 +97,31 @@ def test_a_put_needs_two_rounds_before_its_answer_and_one_afterwards(keyspace):
 
 def test_a_put_to_the_ledgers_own_keys_needs_one_round(keyspace):
     before = keyspace.syncs
-    assert keyspace.run(keyspace.gateway.execute(Put(b"a", b"1"))) == PutDone(2)
+    assert keyspace.run(keyspace.coordinator.execute(Put(b"a", b"1"))) == PutDone(2)
     assert keyspace.syncs == before + 1 and keyspace.kinds() == [PrepareAndDecide]
-    assert isinstance(keyspace.run(keyspace.gateway.execute(Put(b""))), Failure)
+    assert isinstance(keyspace.run(keyspace.coordinator.execute(Put(b""))), Failure)
 
 
 def test_replies_have_the_commit_timestamp_as_revision(keyspace):
-    run, gateway = keyspace.run, keyspace.gateway
-    run(gateway.execute(Put(b"a", b"1")))
-    done = run(gateway.execute(Txn((), (Put(b"a", b"2", prev_kv=True), Range(b"a")), ())))
+    run, coordinator = keyspace.run, keyspace.coordinator
+    run(coordinator.execute(Put(b"a", b"1")))
+    done = run(coordinator.execute(Txn((), (Put(b"a", b"2", prev_kv=True), Range(b"a")), ())))
     assert isinstance(done, TxnDone) and done.revision == 3
     assert done.responses[0].previous.mod_revision == 2
     [pair] = done.responses[1].kvs
     assert (pair.mod_revision, pair.create_revision, pair.version) == (3, 2, 2)
-    assert run(gateway.execute(DeleteRange(b"a"))) == DeleteDone(4, 1)
+    assert run(coordinator.execute(DeleteRange(b"a"))) == DeleteDone(4, 1)
 
 
 def test_a_command_that_fails_leaves_no_locks(keyspace):
-    reply = keyspace.run(keyspace.gateway.execute(Put(b"a", ignore_value=True)))
+    reply = keyspace.run(keyspace.coordinator.execute(Put(b"a", ignore_value=True)))
     assert isinstance(reply, Failure) and keyspace.locks()[LEFT] == ()
 
 
 def test_writers_of_one_key_take_turns_without_refusals(keyspace):
     """The next writer's command follows in the same log entry as the release of the lock."""
     before = keyspace.syncs
-    started = [keyspace.start(keyspace.gateway.execute(Put(b"z", b"%d" % number))) for number in range(10)]
+    started = [keyspace.start(keyspace.coordinator.execute(Put(b"z", b"%d" % number))) for number in range(10)]
     replies = keyspace.finish(*started)
     assert [reply.revision for reply in replies] == list(range(2, 12))
     assert keyspace.syncs == before + 20
@@ -130,8 +130,8 @@ def test_writers_of_one_key_take_turns_without_refusals(keyspace):
 
 def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
     """Its writers pass the key on among themselves, and yet a writer on another node gets its turn."""
-    busy = [keyspace.start(keyspace.gateway.execute(Put(b"z", b"%d" % number))) for number in range(100)]
-    other = keyspace.start(Gateway(LEDGER, (LEFT, RIGHT), 2, 1).execute(Put(b"z", b"other")))
+    busy = [keyspace.start(keyspace.coordinator.execute(Put(b"z", b"%d" % number))) for number in range(100)]
+    other = keyspace.start(Coordinator(LEDGER, (LEFT, RIGHT), 2, 1).execute(Put(b"z", b"other")))
     keyspace.finish(other)
     assert not all(busy)
     keyspace.finish(*busy)
@@ -151,7 +151,7 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace):
         else:
             command = Put(name, b"%d" % dice.randrange(9))
             mvcc.put(table, command, revision, 0)
-        assert keyspace.run(keyspace.gateway.execute(command)).revision == revision
+        assert keyspace.run(keyspace.coordinator.execute(command)).revision == revision
     for _ in range(300):
         start, end = dice.choice((b"\0", b"a", b"c", b"m", b"z")), dice.choice((b"\0", b"b", b"n", b"zz", b""))
         query = Range(
@@ -165,14 +165,14 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace):
             count_only=dice.random() < 0.2,
             min_mod_revision=dice.choice((0, 0, 20)),
         )
-        assert keyspace.run(keyspace.gateway.read(query)) == mvcc.read(table, query, 39, 0), query
+        assert keyspace.run(keyspace.coordinator.read(query)) == mvcc.read(table, query, 39, 0), query
 
 
 def test_a_read_at_a_timestamp_ignores_later_writes_and_refuses_the_future(keyspace):
-    keyspace.run(keyspace.gateway.execute(Put(b"a", b"1")))
-    keyspace.run(keyspace.gateway.execute(Put(b"z", b"2")))
+    keyspace.run(keyspace.coordinator.execute(Put(b"a", b"1")))
+    keyspace.run(keyspace.coordinator.execute(Put(b"z", b"2")))
     assert values(keyspace, at=2) == {"a": "1"}
-    assert isinstance(keyspace.run(keyspace.gateway.read(ALL, 9)), Failure)
+    assert isinstance(keyspace.run(keyspace.coordinator.read(ALL, 9)), Failure)
 
 
 def test_a_reader_waits_only_for_committed_writes(keyspace):
@@ -190,30 +190,30 @@ def test_a_reader_waits_only_for_committed_writes(keyspace):
 
 
 def test_a_transaction_writes_to_several_groups_at_once(keyspace):
-    gateway = keyspace.gateway
-    start = keyspace.run(gateway.snapshot()).timestamp
+    coordinator = keyspace.coordinator
+    start = keyspace.run(coordinator.snapshot()).timestamp
     writes = (put(b"a", b"0"), put(b"z", b"1"), put(b"a", b"2"))
     before = keyspace.syncs
-    done = keyspace.run(gateway.commit(start, (key(b"a"), KeyRange(b"c", b"")), writes, b"r"))
+    done = keyspace.run(coordinator.commit(start, (key(b"a"), KeyRange(b"c", b"")), writes, b"r"))
     assert keyspace.syncs == before + 2
     assert values(keyspace) == {"a": "2", "z": "1"} and values(keyspace, at=done.timestamp - 1) == {}
 
 
 def test_a_range_is_deleted_as_it_was_at_the_start(keyspace):
-    gateway = keyspace.gateway
+    coordinator = keyspace.coordinator
     for name in (b"a", b"b", b"x"):
-        keyspace.run(gateway.execute(Put(name, b"old")))
-    keyspace.run(gateway.commit(4, (), (put(b"c", b"1"), DeleteRange(b"b", b"\0"), put(b"x", b"new")), b"1"))
+        keyspace.run(coordinator.execute(Put(name, b"old")))
+    keyspace.run(coordinator.commit(4, (), (put(b"c", b"1"), DeleteRange(b"b", b"\0"), put(b"x", b"new")), b"1"))
     assert values(keyspace) == {"a": "old", "x": "new"}
     with pytest.raises(Conflict, match="not executed"):  # `x` was changed after revision 4.
-        keyspace.run(gateway.commit(4, (), (DeleteRange(b"x", b"\0"),), b"2"))
+        keyspace.run(coordinator.commit(4, (), (DeleteRange(b"x", b"\0"),), b"2"))
 
 
 def test_a_change_after_the_read_is_a_conflict_and_releases_all_locks(keyspace):
-    gateway = keyspace.gateway
-    keyspace.run(gateway.execute(Put(b"a", b"1")))
+    coordinator = keyspace.coordinator
+    keyspace.run(coordinator.execute(Put(b"a", b"1")))
     with pytest.raises(Conflict, match=r"b'' on.*not executed.*run it again"):
-        keyspace.run(gateway.commit(1, (KeyRange(b"", b""),), (put(b"z", b"2"),), b"r"))
+        keyspace.run(coordinator.commit(1, (KeyRange(b"", b""),), (put(b"z", b"2"),), b"r"))
     keyspace.advance(10 * MILLISECOND)
     assert keyspace.locks() == {LEFT: (), RIGHT: ()} and values(keyspace) == {"a": "1"}
 
@@ -221,7 +221,7 @@ def test_a_change_after_the_read_is_a_conflict_and_releases_all_locks(keyspace):
 def test_transactions_that_read_a_changed_key_give_up_before_they_lock_anything(keyspace):
     """All have read the same version, so only one can commit. The others cost no entry in a log."""
     works = [
-        keyspace.start(keyspace.gateway.commit(1, (key(b"a"),), (put(b"a", b"1"), put(b"z", b"1")), b"%d" % number))
+        keyspace.start(keyspace.coordinator.commit(1, (key(b"a"),), (put(b"a", b"1"), put(b"z", b"1")), b"%d" % number))
         for number in range(10)
     ]
     keyspace.clock.run()
@@ -234,26 +234,26 @@ def test_transactions_that_read_a_changed_key_give_up_before_they_lock_anything(
 
 def test_a_repeated_request_is_executed_once(keyspace):
     """Its own first execution has changed what it reads, which is no conflict."""
-    gateway = keyspace.gateway
+    coordinator = keyspace.coordinator
     first, again = [
-        keyspace.run(gateway.commit(1, (key(b"a"),), (put(b"a", b"1"),), b"the same request")) for _ in range(2)
+        keyspace.run(coordinator.commit(1, (key(b"a"),), (put(b"a", b"1"),), b"the same request")) for _ in range(2)
     ]
     assert first == again
-    blind = [keyspace.run(gateway.commit(1, (), (put(b"b", b"1"),), b"a blind write")) for _ in range(2)]
+    blind = [keyspace.run(coordinator.commit(1, (), (put(b"b", b"1"),), b"a blind write")) for _ in range(2)]
     assert blind[0] == blind[1]
-    assert keyspace.run(gateway.snapshot()).timestamp == blind[0].timestamp
+    assert keyspace.run(coordinator.snapshot()).timestamp == blind[0].timestamp
 
 
 def test_a_ledger_with_keys_needs_fewer_commands(keyspace):
     before = keyspace.syncs
-    keyspace.run(keyspace.gateway.commit(1, (key(b"a"),), (put(b"a", b"1"), put(b"b", b"1")), b"1"))
+    keyspace.run(keyspace.coordinator.commit(1, (key(b"a"),), (put(b"a", b"1"), put(b"b", b"1")), b"1"))
     assert keyspace.syncs == before + 1 and keyspace.kinds() == [PrepareAndDecide]
-    keyspace.run(keyspace.gateway.commit(2, (key(b"a"), key(b"z")), (put(b"a", b"2"), put(b"z", b"2")), b"2"))
+    keyspace.run(keyspace.coordinator.commit(2, (key(b"a"), key(b"z")), (put(b"a", b"2"), put(b"z", b"2")), b"2"))
     keyspace.advance(MILLISECOND)
     assert keyspace.kinds() == [PrepareAndDecide, Prepare, PrepareAndDecide, Resolve]
     assert values(keyspace) == {"a": "2", "b": "1", "z": "2"}
     with pytest.raises(Conflict, match="b'a' was changed"):
-        keyspace.run(keyspace.gateway.commit(2, (key(b"a"),), (put(b"a", b"3"), put(b"z", b"3")), b"3"))
+        keyspace.run(keyspace.coordinator.commit(2, (key(b"a"),), (put(b"a", b"3"), put(b"z", b"3")), b"3"))
     keyspace.advance(MILLISECOND)
     assert not any(keyspace.locks().values()) and values(keyspace) == {"a": "2", "b": "1", "z": "2"}
 
@@ -268,7 +268,7 @@ def test_locks_in_a_ledger_with_keys_end_before_a_commit(keyspace):
     for attempt, names in enumerate((b"a", b"az"), start=1):
         keyspace.run(propose(LEDGER, dead))
         writes = [put(b"%c" % name, b"%d" % attempt) for name in names]
-        keyspace.run(keyspace.gateway.commit(0, (), writes, b"%d" % attempt))
+        keyspace.run(keyspace.coordinator.commit(0, (), writes, b"%d" % attempt))
         dead = Prepare(TxnId(1, 9, 9, 2), 1, (), (put(b"a", b"dead"),))
     assert [each.txn.node for each in keyspace.proposed if isinstance(each, Abort)] == [9, 1, 9]
     keyspace.advance(MILLISECOND)
@@ -276,28 +276,28 @@ def test_locks_in_a_ledger_with_keys_end_before_a_commit(keyspace):
 
 
 def test_a_transaction_without_writes_needs_no_round(keyspace):
-    assert keyspace.run(keyspace.gateway.commit(1, (KeyRange(b"", b""),), (), b"r")).timestamp == 1
+    assert keyspace.run(keyspace.coordinator.commit(1, (KeyRange(b"", b""),), (), b"r")).timestamp == 1
     assert keyspace.kinds() == []
 
 
 def test_a_transaction_can_not_begin_in_the_future(keyspace):
     with pytest.raises(FutureRevision):
-        keyspace.run(keyspace.gateway.commit(7, (), (put(b"a", b"1"),), b"r"))
+        keyspace.run(keyspace.coordinator.commit(7, (), (put(b"a", b"1"),), b"r"))
 
 
 def test_an_invalid_transaction_is_no_conflict(keyspace):
     """Running it again would not help."""
     with pytest.raises(Refused, match=r"key is not provided.*not executed"):
-        keyspace.run(keyspace.gateway.commit(1, (), (put(b"", b"1"),), b"r"))
+        keyspace.run(keyspace.coordinator.commit(1, (), (put(b"", b"1"),), b"r"))
 
 
 def test_transactions_that_block_each_other_both_commit(keyspace):
     """Each holds a lock that the other needs. The older one aborts the younger one, which tries again."""
     one, other = TxnId(1, 9, 9, 1), TxnId(1, 9, 9, 2)
-    gateway = keyspace.gateway
+    coordinator = keyspace.coordinator
     for attempt in range(5):
         works = [
-            gateway.commit(
+            coordinator.commit(
                 attempt * 2 + 1, (), [put(name, b"%d" % number) for name in order], b"%d %d" % (attempt, number)
             )
             for number, order in enumerate(((b"a", b"z"), (b"z", b"a")))
@@ -313,19 +313,19 @@ def test_transactions_that_block_each_other_both_commit(keyspace):
 
 
 def test_an_etcd_transaction_can_use_several_groups(keyspace):
-    run, gateway = keyspace.run, keyspace.gateway
-    run(gateway.execute(Put(b"a", b"1")))
+    run, coordinator = keyspace.run, keyspace.coordinator
+    run(coordinator.execute(Put(b"a", b"1")))
     command = Txn(
         (Compare(b"a", target=3, value=b"1"),),
         (Put(b"z", b"2", prev_kv=True), Range(b"a", b"\0"), DeleteRange(b"a"), Range(b"a", revision=2)),
         (Put(b"y", b"never"),),
     )
-    done = run(gateway.execute(command))
+    done = run(coordinator.execute(command))
     assert done.succeeded and done.revision == 3
     assert [(pair.key, pair.mod_revision) for pair in done.responses[1].kvs] == [(b"a", 2), (b"z", 3)]
     assert done.responses[2] == DeleteDone(3, 1) and done.responses[3].kvs[0].value == b"1"
     assert values(keyspace) == {"z": "2"}
-    assert run(gateway.execute(command)).succeeded is False
+    assert run(coordinator.execute(command)).succeeded is False
     assert values(keyspace) == {"y": "never", "z": "2"}
 
 
@@ -370,23 +370,23 @@ def test_random_transactions_over_groups_give_the_same_results_as_in_one_table(k
         if txn_error(command):
             continue
         done += 1
-        found = keyspace.run(keyspace.gateway.execute(command))
+        found = keyspace.run(keyspace.coordinator.execute(command))
         expected, _ = execute(table, command, found.revision - 1, 0)
         assert without_revision(found) == without_revision(expected), command
-    assert keyspace.run(keyspace.gateway.read(ALL)).kvs == mvcc.read(table, ALL, 1 << 40, 0).kvs
+    assert keyspace.run(keyspace.coordinator.read(ALL)).kvs == mvcc.read(table, ALL, 1 << 40, 0).kvs
 
 
 def test_concurrent_etcd_transactions_over_groups_lose_no_update(keyspace):
     """Each copies a counter from one group to the other, or adds one to it."""
-    gateway = keyspace.gateway
-    keyspace.run(gateway.execute(Put(b"a", b"0")))
+    coordinator = keyspace.coordinator
+    keyspace.run(coordinator.execute(Put(b"a", b"0")))
 
     def increment():
         while True:
-            found = yield from gateway.read(Range(b"a"))
+            found = yield from coordinator.read(Range(b"a"))
             value = found.kvs[0].value
             new = b"%d" % (int(value) + 1)
-            done = yield from gateway.execute(
+            done = yield from coordinator.execute(
                 Txn((Compare(b"a", target=3, value=value),), (Put(b"a", new), Put(b"z", new)), ())
             )
             if done.succeeded:
@@ -397,7 +397,7 @@ def test_concurrent_etcd_transactions_over_groups_lose_no_update(keyspace):
 
 
 def test_a_transaction_that_only_reads_needs_no_round(keyspace):
-    done = keyspace.run(keyspace.gateway.execute(Txn((), (Range(b"a"), Range(b"z")), ())))
+    done = keyspace.run(keyspace.coordinator.execute(Txn((), (Range(b"a"), Range(b"z")), ())))
     assert done.revision == 1 and keyspace.kinds() == []
 
 
@@ -409,12 +409,12 @@ def test_a_transaction_that_only_reads_needs_no_round(keyspace):
 )
 def test_the_locks_of_a_dead_coordinator_are_released(keyspace, first_start, least, most):
     """An older transaction waits for a few milliseconds, and a younger one for a second."""
-    gateway = keyspace.gateway
-    keyspace.run(gateway.execute(Put(b"y", b"1")))
+    coordinator = keyspace.coordinator
+    keyspace.run(coordinator.execute(Put(b"y", b"1")))
     dead = TxnId(1, 0, 0, 0)
     prepare(keyspace, dead, b"a", first_start)
     began = keyspace.clock.time
-    keyspace.run(gateway.execute(Put(b"a", b"2")))
+    keyspace.run(coordinator.execute(Put(b"a", b"2")))
     assert least <= keyspace.clock.time - began < most
     assert values(keyspace) == {"a": "2", "y": "1"}
 
@@ -423,40 +423,40 @@ def test_recovery_completes_a_transaction_that_has_committed(keyspace):
     dead = TxnId(1, 0, 0, 0)
     place = prepare(keyspace, dead, b"a")
     keyspace.run(propose(LEDGER, Decide(dead, (place,))))
-    keyspace.run(keyspace.gateway.recover(LEFT, dead))
+    keyspace.run(keyspace.coordinator.recover(LEFT, dead))
     assert keyspace.locks()[LEFT] == () and values(keyspace) == {"a": "from a"}
 
 
 def test_the_clean_up_releases_old_locks_and_forgets_old_transactions(keyspace):
-    gateway = keyspace.gateway
+    coordinator = keyspace.coordinator
     dead = TxnId(1, 0, 0, 0)
     prepare(keyspace, dead, b"a")
-    keyspace.run(gateway.execute(Put(b"z", b"1")))
-    keyspace.run(gateway.tidy())
+    keyspace.run(coordinator.execute(Put(b"z", b"1")))
+    keyspace.run(coordinator.tidy())
     assert keyspace.locks()[LEFT] == ()
     for _ in range(5):
         keyspace.advance(40 * SECOND)
-        keyspace.run(gateway.tidy())
+        keyspace.run(coordinator.tidy())
     assert keyspace.groups[LEDGER].query(ReadClock()).forgotten > 2
     del keyspace.proposed[:]
-    keyspace.run(gateway.tidy())
+    keyspace.run(coordinator.tidy())
     assert keyspace.kinds() == []  # Nothing is left to be forgotten, so the keyspace is idle.
     with pytest.raises(Conflict, match="too long"):
-        keyspace.run(gateway.commit(1, (), (put(b"a", b"1"),), b"r"))
+        keyspace.run(coordinator.commit(1, (), (put(b"a", b"1"),), b"r"))
 
 
 def test_a_compaction_refuses_old_reads_and_old_transactions(keyspace):
-    gateway = keyspace.gateway
+    coordinator = keyspace.coordinator
     dead = TxnId(1, 0, 0, 0)
     for number in range(5):
-        keyspace.run(gateway.execute(Put(b"a", b"%d" % number)))
+        keyspace.run(coordinator.execute(Put(b"a", b"%d" % number)))
     prepare(keyspace, dead, b"z")
-    assert keyspace.run(gateway.compact(5)) == CompactDone(6)
-    assert keyspace.run(gateway.compact(5)) == COMPACTED and keyspace.run(gateway.compact(7)) == FUTURE_REVISION
-    assert keyspace.run(gateway.read(ALL, 4)) == COMPACTED
+    assert keyspace.run(coordinator.compact(5)) == CompactDone(6)
+    assert keyspace.run(coordinator.compact(5)) == COMPACTED and keyspace.run(coordinator.compact(7)) == FUTURE_REVISION
+    assert keyspace.run(coordinator.read(ALL, 4)) == COMPACTED
     assert values(keyspace, at=5) == {"a": "3"} and values(keyspace) == {"a": "4"}
     with pytest.raises(Conflict):
-        keyspace.run(gateway.commit(4, (), (put(b"a", b"1"),), b"r"))
+        keyspace.run(coordinator.commit(4, (), (put(b"a", b"1"),), b"r"))
 
 
 # ---- An error that says "not executed" stays true --------------------------------------------------------------------
@@ -487,49 +487,52 @@ def tampered(work, steps, value=None):
 @pytest.mark.parametrize("compacts", [False, True])
 def test_a_commit_without_reads_is_executed_once_on_the_newest_keys_at_a_member_that_lags(keyspace, writes, compacts):
     """The first call is delayed on its way to another member, and arrives after the retry."""
-    run, gateway = keyspace.run, keyspace.gateway
-    old = run(gateway.snapshot())
+    run, coordinator = keyspace.run, keyspace.coordinator
+    old = run(coordinator.snapshot())
     for name in (b"a", b"y", b"y"):
-        newest = run(gateway.execute(Put(name, b"old"))).revision
+        newest = run(coordinator.execute(Put(name, b"old"))).revision
     if compacts:
-        run(gateway.compact(newest))
-    retry = run(lagging(gateway.commit(0, (), writes, b"request"), old))
+        run(coordinator.compact(newest))
+    retry = run(lagging(coordinator.commit(0, (), writes, b"request"), old))
     assert retry.timestamp > newest and values(keyspace) != {"a": "old", "y": "old"}
-    run(gateway.execute(Put(writes[0].key, b"later")))
-    assert run(gateway.commit(0, (), writes, b"request")) == retry
+    run(coordinator.execute(Put(writes[0].key, b"later")))
+    assert run(coordinator.commit(0, (), writes, b"request")) == retry
     assert values(keyspace)[writes[0].key.decode()] == "later"
 
 
 def test_no_attempt_with_locks_commits_after_a_conflict_of_its_retry(keyspace, monkeypatch):
     """The retry would have to read too many rows to check its range. The first attempt has checked it in time."""
     monkeypatch.setattr(shard, "MAX_CHANGES_TO_SCAN", 1)
-    run, gateway, read, first = keyspace.run, keyspace.gateway, KeyRange(b"n", b"p"), TxnId(2, 9, 9, 1)
-    run(gateway.execute(Put(b"o", b"1")))
+    run, coordinator, read, first = keyspace.run, keyspace.coordinator, KeyRange(b"n", b"p"), TxnId(2, 9, 9, 1)
+    run(coordinator.execute(Put(b"o", b"1")))
     locked = run(propose(RIGHT, Prepare(first, 2, (read,), (put(b"q", b"1"),))))
-    run(gateway.execute(Put(b"z", b"1")))
+    run(coordinator.execute(Put(b"z", b"1")))
     with pytest.raises(Conflict):
-        run(gateway.commit(2, (read,), (put(b"q", b"1"),), b"request"))
+        run(coordinator.commit(2, (read,), (put(b"q", b"1"),), b"request"))
     assert run(propose(LEDGER, Decide(first, ((RIGHT, locked.index),), b"request", 2))) == Forgotten()
-    assert run(gateway.commit(3, (read,), (put(b"r", b"1"),), b"request", 2)).timestamp, "a new attempt may commit"
+    assert run(coordinator.commit(3, (read,), (put(b"r", b"1"),), b"request", 2)).timestamp, "a new attempt may commit"
 
 
 def test_no_call_commits_at_a_new_owner_after_a_conflict_at_the_former_one(keyspace):
     """The groups have different floors, for instance during a compaction."""
-    run, gateway = keyspace.run, keyspace.gateway
-    run(gateway.execute(Put(b"b", b"1")))
-    old = run(gateway.snapshot())
-    run(gateway.change_ranges(BeginMove(b"m", 1, LEFT)))
-    run(gateway.tidy())
+    run, coordinator = keyspace.run, keyspace.coordinator
+    run(coordinator.execute(Put(b"b", b"1")))
+    old = run(coordinator.snapshot())
+    run(coordinator.change_ranges(BeginMove(b"m", 1, LEFT)))
+    run(coordinator.tidy())
     keyspace.advance(SECOND)
     run(propose(RIGHT, Floor(3)))
     for call in (lambda work: lagging(work, old), lambda work: work):
         with pytest.raises(Conflict):
-            run(call(gateway.commit(2, (key(b"z"),), (put(b"z", b"1"),), b"request")))
+            run(call(coordinator.commit(2, (key(b"z"),), (put(b"z", b"1"),), b"request")))
 
 
 def test_the_deletion_of_a_missing_key_is_no_conflict(keyspace):
-    gateway = keyspace.gateway
-    works = gateway.commit(1, (), (put(b"z", None),), b"1"), gateway.commit(1, (key(b"z"),), (put(b"z", b"1"),), b"2")
+    coordinator = keyspace.coordinator
+    works = (
+        coordinator.commit(1, (), (put(b"z", None),), b"1"),
+        coordinator.commit(1, (key(b"z"),), (put(b"z", b"1"),), b"2"),
+    )
     keyspace.finish(*map(keyspace.start, works))
     assert values(keyspace) == {"z": "1"}
 
@@ -555,7 +558,7 @@ def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
         return None
 
     with contextlib.suppress(OutcomeUnknown):
-        keyspace.run(tampered(keyspace.gateway.execute(Put(b"a", b"1")), steps))
+        keyspace.run(tampered(keyspace.coordinator.execute(Put(b"a", b"1")), steps))
     assert delayed and refusals
 
 
@@ -565,7 +568,7 @@ def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
 def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed(keyspace):
     """After the refusal, the disk completes no more syncs. So the lock's holder can't be aborted."""
     keyspace.run(propose(LEDGER, Prepare(TxnId(1, 9, 9, 1), 1, (), (put(b"a", b"dead"),))))
-    result = keyspace.start(keyspace.gateway.execute(Put(b"a", b"1")))
+    result = keyspace.start(keyspace.coordinator.execute(Put(b"a", b"1")))
     while PrepareAndDecide not in keyspace.kinds():
         keyspace.turn()
     keyspace.clock.run()
@@ -577,13 +580,13 @@ def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed(keyspace):
 
 def test_a_request_without_an_answer_was_not_executed_unless_the_ledger_was_asked(keyspace):
     """The disk is stuck, either from the beginning or from the decision on."""
-    works = [keyspace.start(keyspace.gateway.execute(Put(b"y", b"1")))]
+    works = [keyspace.start(keyspace.coordinator.execute(Put(b"y", b"1")))]
     keyspace.clock.run()
     keyspace.clock.advance(keyspace.clock.time + 6 * SECOND)
     assert isinstance(works[0][0], TimedOut)
     keyspace.advance(SECOND)
     del keyspace.proposed[:]
-    result = keyspace.start(keyspace.gateway.execute(Put(b"z", b"1")))
+    result = keyspace.start(keyspace.coordinator.execute(Put(b"z", b"1")))
     while Execute not in keyspace.kinds():
         keyspace.turn()
     keyspace.clock.run()

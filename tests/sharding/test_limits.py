@@ -29,7 +29,7 @@ from ostraka.sharding.commands import (
     Write,
     encode,
 )
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.locks import Locks, contains, overlap
 from ostraka.sharding.overlay import DELETION_TOO_LARGE
 from ostraka.sharding.reads import RANGE_TOO_LARGE
@@ -47,16 +47,16 @@ LARGE = bytes(100_000)
 def keyspace(request):
     """A keyspace in a cluster that is being upgraded, or has been."""
     keyspace = LocalKeyspace()
-    keyspace.gateway = Gateway(LEDGER, (LEDGER, RIGHT), 1, 1, lambda: request.param)
+    keyspace.coordinator = Coordinator(LEDGER, (LEDGER, RIGHT), 1, 1, lambda: request.param)
     return keyspace
 
 
 def do(keyspace, command):
-    return keyspace.run(keyspace.gateway.execute(command))
+    return keyspace.run(keyspace.coordinator.execute(command))
 
 
 def count(keyspace):
-    return keyspace.run(keyspace.gateway.read(Range(b"\0", b"\0", count_only=True))).count
+    return keyspace.run(keyspace.coordinator.read(Range(b"\0", b"\0", count_only=True))).count
 
 
 def peak_of(action):
@@ -117,7 +117,7 @@ def test_an_entry_of_an_older_member_gets_its_locks_without_its_results():
     assert group.get(b"b", 3) == b"1"
 
 
-def test_only_the_gateway_builds_large_results(keyspace):
+def test_only_the_coordinator_builds_large_results(keyspace):
     replies = []
     keyspace.groups[LEDGER].observers.append(lambda entry, outcome: replies.extend(chain(*outcome.replies)))
     first = do(keyspace, Put(b"a", LARGE)).revision
@@ -131,7 +131,7 @@ def test_only_the_gateway_builds_large_results(keyspace):
 
 def test_results_that_grow_after_the_check_of_an_upgrading_cluster_are_refused(keyspace, monkeypatch):
     monkeypatch.setattr(results, "MAX_RESULT_BYTES", 1 << 20)
-    works = keyspace.gateway.execute(Put(b"a", LARGE)), keyspace.gateway.execute(many_reads(Put(b"b")))
+    works = keyspace.coordinator.execute(Put(b"a", LARGE)), keyspace.coordinator.execute(many_reads(Put(b"b")))
     assert keyspace.finish(*map(keyspace.start, works))[1] == RESULTS_TOO_LARGE
     keyspace.advance(SECOND)
     assert count(keyspace) == 1 and not any(keyspace.locks().values())
@@ -158,7 +158,7 @@ def test_a_too_large_deletion_is_refused_and_smaller_ones_work(keyspace, end, mo
         do(keyspace, DeleteRange(b"a", end)) == do(keyspace, Txn((), (DeleteRange(b"a", end),))) == DELETION_TOO_LARGE
     )
     with pytest.raises(Refused, match="delete smaller ranges"):
-        keyspace.run(keyspace.gateway.commit(0, (), (DeleteRange(b"a", end),), b"request"))
+        keyspace.run(keyspace.coordinator.commit(0, (), (DeleteRange(b"a", end),), b"request"))
     assert max(len(encode(command)) for command in keyspace.proposed) < 150_000 and count(keyspace) == 8
     assert do(keyspace, DeleteRange(b"a4", end)).deleted == do(keyspace, DeleteRange(b"a", end)).deleted == 4
 
@@ -186,11 +186,11 @@ def test_large_deletions_in_several_groups_share_the_memory_of_their_member(keys
     for name in b"abxy":
         do(keyspace, Put(bytes([name]) + LARGE))
     monkeypatch.setattr(read_memory, "SMALL_READ_BYTES", 500_000)
-    gateway, deletion = keyspace.gateway, DeleteRange(b"a", b"z")
+    coordinator, deletion = keyspace.coordinator, DeleteRange(b"a", b"z")
     monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 5_000_000)
-    other = gateway.commit(0, (), (deletion,), b"request") if is_commit else gateway.execute(deletion)
+    other = coordinator.commit(0, (), (deletion,), b"request") if is_commit else coordinator.execute(deletion)
     with pytest.raises(Overloaded):
-        keyspace.finish(keyspace.start(gateway.execute(DeleteRange(b"0", b"z"))), keyspace.start(other))
+        keyspace.finish(keyspace.start(coordinator.execute(DeleteRange(b"0", b"z"))), keyspace.start(other))
     keyspace.advance(SECOND)
     assert count(keyspace) == 0
 
@@ -236,13 +236,13 @@ def test_keys_count_for_the_size_of_a_range_and_ranges_share_their_memory(keyspa
     monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1)
     monkeypatch.setattr(read_memory, "SMALL_READ_BYTES", 150_000)
     monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 500_000)
-    started = [keyspace.start(keyspace.gateway.read(ALL)) for _ in range(3)]
+    started = [keyspace.start(keyspace.coordinator.read(ALL)) for _ in range(3)]
     with pytest.raises(Overloaded):
         keyspace.finish(*started)
     assert any(getattr(found, "count", 0) == 4 for [found] in started)
-    assert keyspace.run(keyspace.gateway.read(ALL)).count == 4, "the memory is free again"
+    assert keyspace.run(keyspace.coordinator.read(ALL)).count == 4, "the memory is free again"
     monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 350_000)
-    assert keyspace.run(keyspace.gateway.read(ALL)) == RANGE_TOO_LARGE
+    assert keyspace.run(keyspace.coordinator.read(ALL)) == RANGE_TOO_LARGE
 
 
 # ---- Work ------------------------------------------------------------------------------------------------------------
@@ -275,26 +275,26 @@ def test_the_work_for_locks_grows_like_their_number(commands, order):
     assert work(800) < 6 * work(200)
 
 
-def deletions_and_puts(gateway, size):
-    return gateway.commit(0, (), [*puts(size), *[DeleteRange(*keys) for keys in spans(size)]], b"request")
+def deletions_and_puts(coordinator, size):
+    return coordinator.commit(0, (), [*puts(size), *[DeleteRange(*keys) for keys in spans(size)]], b"request")
 
 
-def overlapping_reads(gateway, size):
+def overlapping_reads(coordinator, size):
     for letter in (b"a", b"c"):  # Keys in the ranges, and as many later changes.
-        yield from gateway.commit(0, (), puts(size, letter), letter)
-    return (yield from gateway.commit(2, [KeyRange(keys.start, b"b") for keys in spans(size)], puts(1), b"request"))
+        yield from coordinator.commit(0, (), puts(size, letter), letter)
+    return (yield from coordinator.commit(2, [KeyRange(keys.start, b"b") for keys in spans(size)], puts(1), b"request"))
 
 
-def puts_and_ranges(gateway, size):
+def puts_and_ranges(coordinator, size):
     operations = [each for start, end in spans(size) for each in (Put(start), Range(start, end))]
-    return gateway.execute(Txn((), (*operations, Put(b"z"))))
+    return coordinator.execute(Txn((), (*operations, Put(b"z"))))
 
 
 @pytest.mark.parametrize("request_of", [deletions_and_puts, overlapping_reads, puts_and_ranges])
 def test_the_work_for_a_request_grows_like_its_size(request_of):
     def work(size):
         keyspace = LocalKeyspace()
-        return calls_of(lambda: keyspace.run(request_of(keyspace.gateway, size)))
+        return calls_of(lambda: keyspace.run(request_of(keyspace.coordinator, size)))
 
     assert work(800) < 6 * work(200)
 
@@ -311,7 +311,7 @@ def test_a_large_later_change_is_not_read_again_for_each_range(monkeypatch):
 def test_puts_of_an_etcd_transaction_read_nothing_and_cost_about_as_much_as_a_commit():
     writes = (*puts(500), *puts(500, b"z"))
     one, other = LocalKeyspace(), LocalKeyspace()
-    commit = calls_of(lambda: one.run(one.gateway.commit(0, (), writes, b"request")))
+    commit = calls_of(lambda: one.run(one.coordinator.commit(0, (), writes, b"request")))
     assert calls_of(lambda: do(other, Txn((), tuple(Put(write.key) for write in writes)))) < 1.7 * commit
     assert [command.reads for command in other.proposed if isinstance(command, Prepare)] == [()]
 

@@ -54,83 +54,83 @@ def holdings(keyspace, group):
 
 def tidy(keyspace, rounds, pause=SECOND):
     for _ in range(rounds):
-        keyspace.run(keyspace.gateway.tidy())
+        keyspace.run(keyspace.coordinator.tidy())
         keyspace.advance(pause)
 
 
-def transfer(gateway, dice, source, target):
+def transfer(coordinator, dice, source, target):
     """Move money between two accounts, and try again after conflicts."""
     while True:
-        snapshot = yield from gateway.snapshot()
+        snapshot = yield from coordinator.snapshot()
         start = snapshot.timestamp
         balances = []
         for account in (source, target):
-            found = yield from gateway.read(Range(account), start)
+            found = yield from coordinator.read(Range(account), start)
             balances.append(int(found.kvs[0].value))
         amount = dice.randrange(1, 10)
         writes = (Write(source, b"%d" % (balances[0] - amount), 0), Write(target, b"%d" % (balances[1] + amount), 0))
         reads = [KeyRange(account, account + b"\0") for account in (source, target)]
         try:
-            done = yield from gateway.commit(start, reads, writes, dice.randbytes(16), start)
+            done = yield from coordinator.commit(start, reads, writes, dice.randbytes(16), start)
             return done.timestamp
         except Conflict:
             continue
 
 
-def total(gateway, at=0):
-    found = yield from gateway.read(Range(b"\0", b"\0"), at)
+def total(coordinator, at=0):
+    found = yield from coordinator.read(Range(b"\0", b"\0"), at)
     return sum(int(pair.value) for pair in found.kvs)
 
 
 def test_a_range_moves_with_its_history_and_the_source_forgets_it_later(keyspace):
-    gateway, run = keyspace.gateway, keyspace.run
+    coordinator, run = keyspace.coordinator, keyspace.run
     for value in range(3):
         for name in (b"a", b"f"):
-            run(gateway.execute(Put(name, b"%d" % value)))
-    run(gateway.change_ranges(Split(b"c")))
-    run(gateway.change_ranges(BeginMove(b"c", 1, RIGHT)))
+            run(coordinator.execute(Put(name, b"%d" % value)))
+    run(coordinator.change_ranges(Split(b"c")))
+    run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
     tidy(keyspace, 2)
     assert owners(keyspace) == {b"": LEFT, b"c": RIGHT, b"m": RIGHT}
-    assert run(gateway.execute(Put(b"f", b"3", prev_kv=True))).previous.value == b"2"
-    history = [run(gateway.read(Range(b"f"), at)).kvs for at in range(1, 10)]
+    assert run(coordinator.execute(Put(b"f", b"3", prev_kv=True))).previous.value == b"2"
+    history = [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 10)]
     assert [pairs[0].value if pairs else None for pairs in history] == [None, None, b"0", b"0", b"1", b"1", *[b"2"] * 3]
     assert holdings(keyspace, LEFT)[1] == (b"c", Holding.FROZEN)
     tidy(keyspace, 4, 60 * SECOND)
     assert holdings(keyspace, LEFT)[1] == (b"c", Holding.NOTHING)
-    assert [run(gateway.read(Range(b"f"), at)).kvs for at in range(1, 10)] == history
-    run(gateway.change_ranges(Merge(b"m")))
+    assert [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 10)] == history
+    run(coordinator.change_ranges(Merge(b"m")))
     assert owners(keyspace) == {b"": LEFT, b"c": RIGHT}
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_money_is_neither_made_nor_lost_while_ranges_move(keyspace, monkeypatch, seed):
     monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 5)
-    dice, gateway = Random(seed), keyspace.gateway
+    dice, coordinator = Random(seed), keyspace.coordinator
     for account in ACCOUNTS:
-        keyspace.run(gateway.execute(Put(account, b"100")))
-    keyspace.run(gateway.change_ranges(Split(b"g")))
+        keyspace.run(coordinator.execute(Put(account, b"100")))
+    keyspace.run(coordinator.change_ranges(Split(b"g")))
     moves = 0
     works = []
     for _ in range(60):
-        works.append(keyspace.start(transfer(gateway, dice, *dice.sample(ACCOUNTS, 2))))
+        works.append(keyspace.start(transfer(coordinator, dice, *dice.sample(ACCOUNTS, 2))))
         if not dice.randrange(4):
             snapshot = keyspace.groups[LEDGER].query(ReadClock())
             owned = dice.choice(snapshot.ranges)
             target = LEFT + RIGHT - owned.owners[-1][1]
             try:
-                keyspace.run(gateway.change_ranges(BeginMove(owned.start, owned.epoch, target)))
+                keyspace.run(coordinator.change_ranges(BeginMove(owned.start, owned.epoch, target)))
                 moves += 1
             except Refused:
                 pass
-        works.append(keyspace.start(gateway.tidy()))
+        works.append(keyspace.start(coordinator.tidy()))
         keyspace.advance(dice.randrange(5) * MILLISECOND)
-        assert keyspace.run(total(gateway)) == 500
+        assert keyspace.run(total(coordinator)) == 500
     keyspace.finish(*works)
     tidy(keyspace, 3)
     snapshot = keyspace.groups[LEDGER].query(ReadClock())
     assert moves >= 2 and not any(owned.moving_to for owned in snapshot.ranges)
     for at in range(7, snapshot.timestamp + 1):
-        assert keyspace.run(total(gateway, at)) == 500
+        assert keyspace.run(total(coordinator, at)) == 500
 
 
 @pytest.mark.parametrize("committed", [False, True])
@@ -143,12 +143,12 @@ def test_a_move_waits_for_the_locks_of_a_dead_coordinator_and_then_releases_them
             yield Propose(LEDGER, Decide(dead, ((LEFT, prepared.index),)))
 
     keyspace.run(work())
-    keyspace.run(keyspace.gateway.execute(Put(b"b", b"new")))  # It is resolved earlier than the other one.
-    keyspace.run(keyspace.gateway.change_ranges(BeginMove(b"", 1, RIGHT)))
+    keyspace.run(keyspace.coordinator.execute(Put(b"b", b"new")))  # It is resolved earlier than the other one.
+    keyspace.run(keyspace.coordinator.change_ranges(BeginMove(b"", 1, RIGHT)))
     keyspace.run(Moves(LEDGER).run())
     keyspace.advance(3 * SECOND)
     assert owners(keyspace) == {b"": RIGHT, b"m": RIGHT}
-    found = keyspace.run(keyspace.gateway.read(Range(b"\0", b"\0"))).kvs
+    found = keyspace.run(keyspace.coordinator.read(Range(b"\0", b"\0"))).kvs
     assert [pair.value for pair in found] == [b"old", b"new"][not committed :]
 
 
@@ -194,19 +194,21 @@ def interrupted(work, steps):
 @pytest.mark.parametrize("steps", range(0, 36, 2))
 @pytest.mark.parametrize("cancel", [False, True])
 def test_another_node_continues_or_cancels_a_move(keyspace, steps, cancel):
-    gateway, run = keyspace.gateway, keyspace.run
+    coordinator, run = keyspace.coordinator, keyspace.run
     for number in range(5):
-        run(gateway.execute(Put(b"a", b"%d" % number)))
-    epoch = run(gateway.change_ranges(BeginMove(b"", 1, RIGHT))).epoch
+        run(coordinator.execute(Put(b"a", b"%d" % number)))
+    epoch = run(coordinator.change_ranges(BeginMove(b"", 1, RIGHT))).epoch
     run(interrupted(Moves(LEDGER).run(), [None] * steps))
     if cancel and owners(keyspace)[b""] == LEFT:
-        run(gateway.change_ranges(EndMove(b"", epoch, cancel=True)))
+        run(coordinator.change_ranges(EndMove(b"", epoch, cancel=True)))
     else:
         cancel = False
     tidy(keyspace, 2)
-    assert run(gateway.execute(Put(b"a", b"5", prev_kv=True))).previous.value == b"4"
+    assert run(coordinator.execute(Put(b"a", b"5", prev_kv=True))).previous.value == b"4"
     assert owners(keyspace) == {b"": LEFT if cancel else RIGHT, b"m": RIGHT}
-    assert [run(gateway.read(Range(b"a"), at)).kvs[0].value for at in range(2, 7)] == [b"%d" % at for at in range(5)]
+    assert [run(coordinator.read(Range(b"a"), at)).kvs[0].value for at in range(2, 7)] == [
+        b"%d" % at for at in range(5)
+    ]
     tidy(keyspace, 4, 60 * SECOND)
     held = [each for group in (LEFT, RIGHT) for each in holdings(keyspace, group) if each[0] == b""]
     assert sorted(held) == [(b"", Holding.NOTHING), (b"", Holding.OWNED)]

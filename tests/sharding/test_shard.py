@@ -293,7 +293,7 @@ def test_a_command_can_only_fail_because_of_what_is_committed(shard):
 # ---- Reads -----------------------------------------------------------------------------------------------------------
 
 
-def test_reads_leave_sorting_to_the_gateway(shard):
+def test_reads_leave_sorting_to_the_coordinator(shard):
     commit(shard, 5, "abcd")
     limited = shard.read(ReadAt(c.Range(b"a", b"d", limit=1), 5))
     assert ([pair.key for pair in limited.kvs], limited.count) == ([b"a", b"b"], 3)

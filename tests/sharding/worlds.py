@@ -1,7 +1,7 @@
 """Sharded keyspaces without a cluster: a seed decides which of all possible steps comes next.
 
 Each group is an atomic log. Each node has a replica of every group, which is the production state machine, and a
-gateway, whose coordinators are the production code. Everything between them is simulated here:
+coordinator, which is the production code. Everything between them is simulated here:
 
 - Every step takes a random time, from microseconds to seconds. So any possible step can come next.
 - A proposal can be refused, delayed, or repeated; its outcome can be unknown, before or after it was executed.
@@ -39,7 +39,7 @@ from ostraka.sharding.commands import (
     decode_reply,
     encode,
 )
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.ledger import Ledger, LedgerShard
 from ostraka.sharding.locks import overlap
 from ostraka.sharding.shard import Shard
@@ -118,7 +118,7 @@ class Node:
 
     def start(self) -> None:
         self.life += 1
-        self.gateway = Gateway(LEDGER, self.data, self.number, self.life * 1000 + self.number)
+        self.coordinator = Coordinator(LEDGER, self.data, self.number, self.life * 1000 + self.number)
         for replica in self.replicas.values():
             replica.restart()
 
@@ -141,7 +141,7 @@ class Running:
 
 
 class Call:
-    """A client's call of a gateway. It has one result, and everything later is ignored."""
+    """A client's call of a coordinator. It has one result, and everything later is ignored."""
 
     def __init__(self, done: Done) -> None:
         self.done = done
@@ -238,14 +238,14 @@ class World:
             self.note("the time jumps", self.jumped // SECOND)
         if self.dice.random() < self.faults.moves:
             node = self.dice.choice(self.nodes)
-            self.run(node, self._change_ranges(node.gateway), lambda *_: None)
+            self.run(node, self._change_ranges(node.coordinator), lambda *_: None)
         self.tidy()
         pause = max(self._longest(), 2 * SECOND if self.faults.stalls else 0)
         self.at(self.now + int(self.dice.random() * pause), partial(self._clean_up, rounds - 1))
 
-    def _change_ranges(self, gateway: Gateway) -> Generator[Any, Any, None]:
+    def _change_ranges(self, coordinator: Coordinator) -> Generator[Any, Any, None]:
         """Split, merge or move any range, or cancel its move."""
-        snapshot = yield from gateway.snapshot()
+        snapshot = yield from coordinator.snapshot()
         owned = self.dice.choice(snapshot.ranges)
         key = self.dice.choice((b"a", b"b", b"b\0", b"c"))
         to = self.dice.choice([group for group in self.data if group != owned.owners[-1][1]])
@@ -255,12 +255,12 @@ class World:
             else self.dice.choice((Split(key), Merge(owned.start), *2 * [BeginMove(owned.start, owned.epoch, to)]))
         )
         if not owned.moving_to or self.dice.random() < 0.2:
-            yield from gateway.change_ranges(change)
+            yield from coordinator.change_ranges(change)
 
     def tidy(self) -> None:
         """Let any node clean up."""
         node = self.dice.choice(self.nodes)
-        self.run(node, node.gateway.tidy(), lambda *_: None, self.now + MAINTENANCE_TIME_LIMIT)
+        self.run(node, node.coordinator.tidy(), lambda *_: None, self.now + MAINTENANCE_TIME_LIMIT)
 
     def note(self, *what: Any) -> None:
         self.trace.append((self.now // 1000, *what))
@@ -454,14 +454,14 @@ class World:
 
     # ---- Clients -----------------------------------------------------------------------------------------------------
 
-    def call(self, work: Callable[[Gateway], Any], done: Done) -> None:
-        """Let any gateway do some work for a client."""
+    def call(self, work: Callable[[Coordinator], Any], done: Done) -> None:
+        """Let any coordinator do some work for a client."""
         call = Call(done)
         node = self.dice.choice(self.nodes)
 
         def begin() -> None:
             node.calls.append(call)
-            self.run(node, work(node.gateway), answer)
+            self.run(node, work(node.coordinator), answer)
 
         def answer(result: Any, error: Exception | None) -> None:
             if call in node.calls:
@@ -520,11 +520,11 @@ class World:
 
     def clock(self) -> int:
         """The last timestamp."""
-        return int(self._without_delay(self.nodes[0].gateway.snapshot()).timestamp)
+        return int(self._without_delay(self.nodes[0].coordinator.snapshot()).timestamp)
 
     def state_at(self, timestamp: int) -> dict[bytes, bytes]:
         """All keys and values at a timestamp."""
-        found = self._without_delay(self.nodes[0].gateway.read(Range(b"\0", b"\0"), timestamp))
+        found = self._without_delay(self.nodes[0].coordinator.read(Range(b"\0", b"\0"), timestamp))
         return {each.key: each.value for each in found.kvs}
 
     def _without_delay(self, work: Generator[Any, Any, Any]) -> Any:

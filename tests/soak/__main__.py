@@ -22,7 +22,7 @@ from pathlib import Path
 
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import SERVE, Node
+from ostraka.harness.cluster import SERVE, MemberProcess
 from ostraka.harness.proxies import Link, Proxied
 from ostraka.harness.recorded_member import RECORDED
 from ostraka.harness.recording import Recording
@@ -37,7 +37,7 @@ RECOVERY_TIMEOUT = 300.0  # Seconds. This is enough on a busy machine. The outpu
 SoakedCluster = Namespaces | Proxied
 
 
-def choose_node(cluster: SoakedCluster) -> Node:
+def choose_node(cluster: SoakedCluster) -> MemberProcess:
     """Choose a node: in half of the cases the leader, otherwise a random one."""
     leader = leader_of(cluster.nodes) if random.random() < 0.5 else None
     return leader or random.choice(cluster.nodes)

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ostraka.harness.cluster import Address, Cluster, Node
+from ostraka.harness.cluster import Address, Cluster, MemberProcess
 from ostraka.harness.proxies import Link
 from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES, RESERVE_BYTES
 
@@ -58,7 +58,7 @@ class Namespaces(Cluster):
         for node in self.nodes:
             self._connect(node)
 
-    def _connect(self, node: Node) -> None:
+    def _connect(self, node: MemberProcess) -> None:
         name, outside = node.name, f"to-{node.name}"
         run("ip", "netns", "add", name)
         run("ip", "link", "add", "name", outside, "type", "veth", "peer", "name", "eth0", "netns", name)
@@ -69,7 +69,7 @@ class Namespaces(Cluster):
         node.data.mkdir()
         run("mount", "-t", "tmpfs", "-o", f"size={DISK_SIZE}", "none", node.data)
 
-    def launch(self, node: Node, flags: Sequence[str] = ()) -> None:
+    def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
         prefix = ("nsenter", f"--net=/run/netns/{node.name}")
         node.launch([*prefix, *self.command, *self.node_flags(node), *self.flags, *flags])
 
@@ -93,7 +93,7 @@ class Namespaces(Cluster):
                 ["tc", "-n", node.name, "qdisc", "del", "dev", "eth0", "root"], capture_output=True, check=False
             )
 
-    def slow_down(self, node: Node) -> None:
+    def slow_down(self, node: MemberProcess) -> None:
         """Limit the bandwidth of the frames that this node sends. Frames over the limit are lost."""
         rate = ("rate", "300kbit", "burst", "4k", "latency", "200ms")
         run("tc", "-n", node.name, "qdisc", "replace", "dev", "eth0", "root", "tbf", *rate)

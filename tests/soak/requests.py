@@ -29,7 +29,7 @@ from typing import Any
 from ostraka.api.gateway_paths import ROUTES
 from ostraka.api.services import KEYSPACE as KEYSPACE_METADATA
 from ostraka.api.services import METHODS, Method
-from ostraka.harness.cluster import Cluster, Node, environment, free_ports
+from ostraka.harness.cluster import Cluster, MemberProcess, environment, free_ports
 from ostraka.model.consistency import CONSISTENCY, MAX_STALENESS, MAX_WAIT, SESSION, Consistency
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.transport.http2.client import ClientConnection, Outcome
@@ -71,7 +71,9 @@ class Replies:
     def on_drained(self) -> None: ...
 
 
-def call_grpc(node: Node, path: str, messages: Sequence[bytes], metadata: dict[str, str], limit: Duration) -> Replies:
+def call_grpc(
+    node: MemberProcess, path: str, messages: Sequence[bytes], metadata: dict[str, str], limit: Duration
+) -> Replies:
     """Make a call on a connection of its own. Only the server watches the time limit."""
     replies, connection = Replies(), ClientConnection("test", lambda: None, 0)
     call = connection.stream(path, replies, 0, limit, metadata.items())
@@ -88,7 +90,7 @@ def call_grpc(node: Node, path: str, messages: Sequence[bytes], metadata: dict[s
     return replies
 
 
-def call_json(node: Node, path: str, body: bytes, metadata: dict[str, str], limit: Duration) -> int:
+def call_json(node: MemberProcess, path: str, body: bytes, metadata: dict[str, str], limit: Duration) -> int:
     """Make a call through the gateway, and return the HTTP status."""
     headers = {f"grpc-metadata-{name}": value for name, value in metadata.items()}
     with contextlib.closing(http.client.HTTPConnection(node.address.host, node.address.client, TIMEOUT)) as connection:
@@ -119,7 +121,7 @@ class Trial:
             for node in self.cluster.nodes:
                 resource.prlimit(node.pid, resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
 
-    def do(self, method: str, node: Node | None = None, keyspace: str = "default", /, **fields: Any) -> Any:
+    def do(self, method: str, node: MemberProcess | None = None, keyspace: str = "default", /, **fields: Any) -> Any:
         """Call a method as root. Returns its reply, or None if the request is refused for what it asks."""
         called, deadline = BY_NAME[method], time.monotonic() + TIMEOUT
         while True:
@@ -301,7 +303,7 @@ class Trial:
             self._tokens["root"] = self.do("Auth/Authenticate", node, name="root", password="p").token
             assert self._contents(node, "default") == expected
 
-    def _contents(self, node: Node | None, keyspace: str) -> list[tuple[bytes, bytes]]:
+    def _contents(self, node: MemberProcess | None, keyspace: str) -> list[tuple[bytes, bytes]]:
         return [(each.key, each.value) for each in self.do("KV/Range", node, keyspace, **ALL_KEYS).kvs]
 
     def _command(self, *arguments: object) -> None:

@@ -26,25 +26,25 @@ MAX_RECENT_CHANGES: Final = 50_000
 """The number of changes after which `RecentChanges` forgets those that it had before them."""
 _MASK: Final = (1 << 64) - 1
 
-Node = int
+TreeNode = int
 
 
-def root_of(partition: int) -> Node:
+def root_of(partition: int) -> TreeNode:
     """The root of a partition's tree."""
     return PARTITIONS | partition
 
 
-def partition_of_node(node: Node) -> int:
+def partition_of_node(node: TreeNode) -> int:
     """The partition to which a node belongs."""
     return node >> (node.bit_length() - 1 - PARTITION_BITS) & (PARTITIONS - 1)
 
 
-def children(node: Node) -> range:
+def children(node: TreeNode) -> range:
     """The nodes into which a node is divided."""
     return range(node << CHILD_BITS, (node + 1) << CHILD_BITS)
 
 
-def rows_of(bucket: Count, node: Node) -> tuple[bytes, bytes]:
+def rows_of(bucket: Count, node: TreeNode) -> tuple[bytes, bytes]:
     """The rows below a node: the first place in the table, and the first one after them."""
     bits = node.bit_length() - 1
     return span(bucket, bits, node & ((1 << bits) - 1))
@@ -87,9 +87,9 @@ class Tree:
         self.bucket: Final = bucket
         self._store: Final = store
         self._changes: Final = changes
-        self._sums: Final[dict[Node, int]] = {}
-        self._counts: Final[dict[Node, int]] = {}
-        self._divided: Final[set[Node]] = set()
+        self._sums: Final[dict[TreeNode, int]] = {}
+        self._counts: Final[dict[TreeNode, int]] = {}
+        self._divided: Final[set[TreeNode]] = set()
         # The tree has all rows before this place. None: it has all rows.
         self._built: bytes | None = None if is_empty else span(bucket, 0, 0)[0]
 
@@ -117,30 +117,30 @@ class Tree:
         self._add(place, change, (new is not None) - (old is not None))
         self._changes.add(change, place)
 
-    def sum(self, node: Node) -> int:
+    def sum(self, node: TreeNode) -> int:
         """The digest of a node; 0: it has no rows."""
         if self.is_below_leaf(node):
             return sum(digest(*row) for row in self._store.scan(*rows_of(self.bucket, node))) & _MASK
         return self._sums.get(node, 0)
 
-    def sums_below(self, node: Node) -> list[int]:
+    def sums_below(self, node: TreeNode) -> list[int]:
         """The digests of a node's children."""
         if node in self._divided:
             return [self._sums[each] for each in children(node)]
         return [total for total, _ in self._children(node, *rows_of(self.bucket, node))]
 
-    def count(self, node: Node) -> int:
+    def count(self, node: TreeNode) -> int:
         """The number of rows below a node. Below a leaf, it is the leaf's number."""
         while self.is_below_leaf(node):
             node >>= CHILD_BITS
         return self._counts.get(node, 0)
 
-    def is_below_leaf(self, node: Node) -> bool:
+    def is_below_leaf(self, node: TreeNode) -> bool:
         """True if a node belongs to a leaf, so that it has few rows, and no digest in memory."""
         parent = node >> CHILD_BITS
         return parent >= PARTITIONS and parent not in self._divided
 
-    def _children(self, node: Node, start: bytes, stop: bytes) -> list[tuple[int, int]]:
+    def _children(self, node: TreeNode, start: bytes, stop: bytes) -> list[tuple[int, int]]:
         """For each child of a node, the digest and the number of its rows in this part of the table."""
         sums, counts = [0] * (1 << CHILD_BITS), [0] * (1 << CHILD_BITS)
         shift = 64 - (node.bit_length() - 1 + CHILD_BITS)
@@ -163,7 +163,7 @@ class Tree:
                 return
             bits += CHILD_BITS
 
-    def _divide(self, node: Node) -> None:
+    def _divide(self, node: TreeNode) -> None:
         """Compute the children of a leaf that has become too large."""
         self._divided.add(node)
         start, stop = rows_of(self.bucket, node)

@@ -144,7 +144,7 @@ class NewerRing(Message, frozen=True, tag=12):
     ring: Ring
 
 
-class Node(msgspec.Struct, frozen=True, array_like=True):
+class NodeSummary(msgspec.Struct, frozen=True, array_like=True):
     """A node of the sender's Merkle tree."""
 
     node: int  # See `merkle`.
@@ -159,7 +159,7 @@ class Compare(Message, frozen=True, tag=13):
     epoch: Count
     bucket: Count
     step: Count  # Counts the requests of this comparison. The answer repeats it.
-    nodes: tuple[Node, ...]
+    nodes: tuple[NodeSummary, ...]
     clocks: tuple[tuple[int, int], ...]  # With the roots: each partition, with the digest of its clocks.
     summary: int = 0  # In step 0, which has no nodes: the digest of all partitions that both replicas store.
 
@@ -178,7 +178,7 @@ class Compared(Message, frozen=True, tag=14):
 
     number: Count
     step: Count
-    nodes: tuple[Node, ...]  # Nodes of this replica that must be compared again.
+    nodes: tuple[NodeSummary, ...]  # Nodes of this replica that must be compared again.
     children: tuple[tuple[int, bytes], ...]  # Nodes whose children must be compared, with the children's digests.
     rows: tuple[tuple[bytes, Row], ...]  # Rows that the sender of `Compare` lacks, or has in another state.
     wanted: bytes  # The digests of listed rows that this replica lacks. The sender of `Compare` stores them here.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from ostraka.buckets.data import Data, decoded
 from ostraka.buckets.hints import is_delivering
 from ostraka.buckets.merkle import Tree, children, digest, partition_of_node, root_of
-from ostraka.buckets.messages import Clocks, Compare, Compared, Node, Row, Store
+from ostraka.buckets.messages import Clocks, Compare, Compared, NodeSummary, Row, Store
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.store import key_in
 from ostraka.buckets.tasks import Task
@@ -138,10 +138,10 @@ class Comparison(Task):
         for node in self._asked:
             if self._step > 1 and (tree.is_below_leaf(node) or tree.count(node) <= MAX_LISTED_ROWS):
                 rows = {_digest(*row): (key_in(row[0]), len(row[1])) for row in data.below(self._bucket, node)}
-                nodes.append(Node(node, 0, b"".join(rows)))
+                nodes.append(NodeSummary(node, 0, b"".join(rows)))
                 self._listed.update(rows)
             else:
-                nodes.append(Node(node, tree.sum(node)))
+                nodes.append(NodeSummary(node, tree.sum(node)))
             partition = partition_of_node(node)
             known = data.knowledge(self._bucket, partition)
             self._purges.setdefault(partition, known.purges)
@@ -272,7 +272,7 @@ def _note_visit(replica: BucketReplica, sender: NodeId, message: Compare) -> Non
 
 def _differences(data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks, ...]) -> Compared:
     """The answer to a request with nodes."""
-    nodes: list[Node] = []
+    nodes: list[NodeSummary] = []
     parents: list[tuple[int, bytes]] = []
     rows: list[tuple[bytes, Row]] = []
     wanted: set[bytes] = set()
@@ -281,14 +281,14 @@ def _differences(data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks,
         if node.rows is None and tree.sum(node.node) == node.sum:
             continue
         if message.step == 1 or size >= MAX_REPLY_BYTES:
-            nodes.append(Node(node.node, tree.sum(node.node)))
+            nodes.append(NodeSummary(node.node, tree.sum(node.node)))
         elif node.rows is not None and tree.count(node.node) <= MAX_REPLY_ROWS:
             theirs = _split(node.rows)
             present = {_digest(*row): row for row in data.below(message.bucket, node.node)}
             wanted |= theirs - present.keys()
             for place, value in (row for each, row in present.items() if each not in theirs):
                 if size >= MAX_REPLY_BYTES:
-                    nodes.append(Node(node.node, tree.sum(node.node)))  # The next answer has the other rows.
+                    nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next answer has the other rows.
                     break
                 size += max(len(place) + len(value), MIN_ROW_BYTES)
                 rows.append((key_in(place), decoded(value)))

@@ -26,8 +26,8 @@ class CallRecorder:
     Implements `model.machine.Application`.
     """
 
-    def __init__(self, table: TrackedTable, certified: bool) -> None:
-        """`certified`: never true, since PBFT clusters can't be recovered in this way."""
+    def __init__(self, table: TrackedTable, byzantine: bool) -> None:
+        """`byzantine`: never true, since PBFT clusters can't be recovered in this way."""
         self._table: Final = table.table
         self._calls: list[bytes] = []
 

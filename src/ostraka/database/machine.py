@@ -155,7 +155,7 @@ _SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
 _SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (DeleteClosedKeyspace, RaiseRevision)
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
-"""Loads an `Application` from this table. The second argument is `certified`."""
+"""Loads an `Application` from this table. The second argument is `byzantine`."""
 
 
 class Database:
@@ -163,13 +163,13 @@ class Database:
 
     version = COMMAND_VERSION
 
-    def __init__(self, table: Table, certified: bool = False, make_application: MakeApplication | None = None) -> None:
+    def __init__(self, table: Table, byzantine: bool = False, make_application: MakeApplication | None = None) -> None:
         """Load the state from this table, which may be empty. Raises `msgspec.DecodeError` if its rows are damaged.
 
-        `certified`: members may lie (PBFT), so a member may submit only commands about itself.
+        `byzantine`: members may lie (PBFT), so a member may submit only commands about itself.
         `make_application`: None if no program embeds this member.
         """
-        self._certified = certified
+        self._byzantine = byzantine
         self._make_application = make_application
         self._origin = self._submitter = 0  # The members that sent the present batch and command; 0: a client.
         self._index = self._position = 0  # The present entry, and the position of the present request in it, from 1.
@@ -219,7 +219,7 @@ class Database:
             **dict.fromkeys((DeleteKeyspace, DeleteClosedKeyspace), self._delete_keyspace),
             Calls: self._call_application,
         }
-        for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if certified else ():
+        for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if byzantine else ():
             self._member_commands[kind] = partial(self._execute_if_permitted, is_permitted, self._member_commands[kind])
         self.load(table)
 
@@ -234,7 +234,7 @@ class Database:
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
         self._alarms = Alarms(self._tracked)
         make = self._make_application
-        self._application = None if make is None else make(self._tracked, self._certified)
+        self._application = None if make is None else make(self._tracked, self._byzantine)
         self._choose_handlers()
 
     def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
@@ -661,7 +661,7 @@ class Database:
                 )
             return CallsDone(self._application.execute(command.payload))
         except NewerFormat:
-            if self._certified:  # A faulty member or client may have sent it, so it must not stop the others.
+            if self._byzantine:  # A faulty member or client may have sent it, so it must not stop the others.
                 return error_messages.UNKNOWN_COMMAND
             raise
 
@@ -678,7 +678,7 @@ class Database:
 
     def _is_full(self) -> bool:
         """True if commands that need disk space are refused: members lack space, or a client has raised NOSPACE."""
-        reported = len(self._state.full_members) > (members.max_faulty(self._table) if self._certified else 0)
+        reported = len(self._state.full_members) > (members.max_faulty(self._table) if self._byzantine else 0)
         return reported or self._alarms.has(AlarmKind.NOSPACE)
 
     def _choose_handlers(self) -> None:
@@ -703,9 +703,9 @@ class Database:
         if is_first_version:  # Older members may not know the newer commands.
             self._commands |= dict.fromkeys(_SINCE_VERSION_11, self._refuse_unknown)
             self._auth.unavailable = (
-                error_messages.NO_USERS_WITH_PBFT if self._certified else error_messages.NO_USERS_YET
+                error_messages.NO_USERS_WITH_PBFT if self._byzantine else error_messages.NO_USERS_YET
             )
-            if not self._certified:  # PBFT clusters stay at version 1.
+            if not self._byzantine:  # PBFT clusters stay at version 1.
                 self._commands[Calls] = self._refuse_unknown
         if self._state.cluster_version < VERSION_12:
             self._commands |= dict.fromkeys(_SINCE_VERSION_12, self._refuse_unknown)

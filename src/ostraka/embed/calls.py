@@ -156,7 +156,7 @@ class CallQueue:
     def is_supported(self) -> bool:
         """True if all members know the command `Calls`. In a new cluster, each of them must first start once."""
         status: DatabaseStatus = self._group.query(ReadStatus())
-        return self._group.certified or status.cluster_version >= VERSION_11
+        return self._group.byzantine or status.cluster_version >= VERSION_11
 
     @property
     def application(self) -> ReplicatedObjects:
@@ -228,7 +228,7 @@ class CallQueue:
         if not request.session:
             self._register()
             return
-        if not self._is_exact and not self._group.certified:
+        if not self._is_exact and not self._group.byzantine:
             self._is_exact = self._group.query(ReadStatus()).cluster_version >= VERSION_12
         head = EXACT + ARRAY if self._is_exact else ARRAY
         calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))

@@ -108,16 +108,16 @@ class ReplicatedObjects:
         self,
         definitions: Sequence[Definition],
         table: TrackedTable,
-        certified: bool,
+        byzantine: bool,
         checkpoint_bytes: int = CHECKPOINT_BYTES,
     ) -> None:
         """Restore the objects. Raises NewerFormat if a newer version of a class has written them."""
         self._checkpoint_bytes: Final = checkpoint_bytes
-        self._certified: Final = certified
-        self._journal_ratio: Final = 1 if certified else 2  # The size of a full journal, relative to the checkpoint.
+        self._byzantine: Final = byzantine
+        self._journal_ratio: Final = 1 if byzantine else 2  # The size of a full journal, relative to the checkpoint.
         self._compared: Final = table
-        self._table: Final = table if certified else table.table
-        prefix = b"w" if certified else b"\0w"
+        self._table: Final = table if byzantine else table.table
+        prefix = b"w" if byzantine else b"\0w"
         self._checkpoint_rows: Final = (prefix + b"c", prefix + b"d")
         self._journal_rows: Final = (prefix + b"j", prefix + b"k")  # `database.call_journal` writes them, too.
         # After a checkpoint that could not be written: the size of the journal for the next attempt.
@@ -158,7 +158,7 @@ class ReplicatedObjects:
         return replies
 
     def _decode(self, encoded: bytes) -> list[Any]:
-        calls = encoded if self._certified else encoded.removeprefix(EXACT)  # PBFT clusters stay at version 1.
+        calls = encoded if self._byzantine else encoded.removeprefix(EXACT)  # PBFT clusters stay at version 1.
         try:
             return self._decode_calls(calls)
         except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.

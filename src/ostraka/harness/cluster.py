@@ -60,7 +60,7 @@ class Address(msgspec.Struct, frozen=True):
     host: str = HOST
 
 
-class Node:
+class MemberProcess:
     """One member of the cluster: its directory, its address, and its process."""
 
     def __init__(self, name: str, address: Address, directory: Path, tls: ssl.SSLContext | None = None) -> None:
@@ -188,7 +188,7 @@ class Cluster:
                 f"{directory} has a cluster of {len(addresses)} nodes, not of {size}: "
                 f"request {len(addresses)} nodes, or give another directory"
             )
-        self.nodes: list[Node] = []
+        self.nodes: list[MemberProcess] = []
         self._create_nodes(addresses or choose_addresses(size))
         self.keys: Final = self._make_keys() if ENGINES[consensus].signs else None
         if self.fresh and (existing := [str(node.data) for node in self.nodes if node.data.exists()]):
@@ -223,11 +223,11 @@ class Cluster:
                 self._create_nodes(choose_addresses(len(self.nodes)))
                 self._save_addresses()
 
-    def launch(self, node: Node, flags: Sequence[str] = ()) -> None:
+    def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
         """Start one node, without waiting for it. `flags`: additional flags, which override all others."""
         node.launch([*self.command, *self.node_flags(node), *self.flags, *flags])
 
-    def await_ready(self, within: float = START_TIMEOUT, nodes: Sequence[Node] | None = None) -> None:
+    def await_ready(self, within: float = START_TIMEOUT, nodes: Sequence[MemberProcess] | None = None) -> None:
         """Wait up to `within` seconds until these nodes serve; None: all nodes.
 
         Raises ClusterFailed; PortTaken if a node has ended because another process uses its port.
@@ -242,7 +242,7 @@ class Cluster:
                 raise ClusterFailed(f"{names} did not serve within {within:.0f} s.\n{tails}")
             self.sleep(CHECK_INTERVAL)
 
-    def check(self, nodes: Sequence[Node] | None = None) -> None:
+    def check(self, nodes: Sequence[MemberProcess] | None = None) -> None:
         """Raise ClusterFailed if one of these nodes has ended; None: any node."""
         for node in self.nodes if nodes is None else nodes:
             if node.process is None or node.process.poll() is None:
@@ -268,7 +268,7 @@ class Cluster:
                     node.process.wait(timeout=max(0.0, deadline - time.monotonic()))
             node.kill()
 
-    def node_flags(self, node: Node) -> list[str]:
+    def node_flags(self, node: MemberProcess) -> list[str]:
         """The flags of a node for etcd's or Ostraka's server."""
         members = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
         return [
@@ -289,7 +289,8 @@ class Cluster:
 
     def _create_nodes(self, addresses: Sequence[Address]) -> None:
         self.nodes[:] = [
-            Node(f"n{number}", address, self.directory, self.tls) for number, address in enumerate(addresses, start=1)
+            MemberProcess(f"n{number}", address, self.directory, self.tls)
+            for number, address in enumerate(addresses, start=1)
         ]
 
     def _saved_addresses(self) -> list[Address] | None:

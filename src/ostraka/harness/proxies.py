@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, Node, PortTaken, free_ports
+from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, MemberProcess, PortTaken, free_ports
 from ostraka.model.ids import NodeId
 from ostraka.server.process.identity import member_id
 from ostraka.transport import wire
@@ -26,7 +26,7 @@ SLOW_DELAY = 0.05
 """Seconds by which a proxy delays the bytes of a slow node."""
 CHECK_INTERVAL = 0.02  # Seconds between checks of a cut link.
 
-Link = tuple[Node, Node]
+Link = tuple[MemberProcess, MemberProcess]
 """One direction between two nodes: (sender, receiver)."""
 
 
@@ -103,11 +103,11 @@ class Proxied(Cluster):
         self._cut.clear()
         self._slow.clear()
 
-    def slow_down(self, node: Node) -> None:
+    def slow_down(self, node: MemberProcess) -> None:
         """Delay all bytes that this node sends to the others."""
         self._slow.add(node.name)
 
-    def partition(self, *groups: Sequence[Node]) -> None:
+    def partition(self, *groups: Sequence[MemberProcess]) -> None:
         """Cut the links between these groups of members. All members that are not named form one more group.
 
         Clients still reach every member. `mend` ends the partition, and so does the next one.
@@ -149,7 +149,7 @@ class Proxied(Cluster):
         for server in self._servers.values():
             server.close()
 
-    def node_flags(self, node: Node) -> list[str]:
+    def node_flags(self, node: MemberProcess) -> list[str]:
         flags = super().node_flags(node)
         flags[flags.index("--listen-peer-urls") + 1] = f"http://{HOST}:{self._ports[node.name]}"
         return flags
@@ -160,7 +160,7 @@ class Proxied(Cluster):
         for node in self.nodes:
             self._servers[node.name] = await self._listen(node)
 
-    async def _listen(self, node: Node) -> asyncio.Server:
+    async def _listen(self, node: MemberProcess) -> asyncio.Server:
         """Start the proxy of a node. Raises PortTaken."""
 
         async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -134,7 +134,7 @@ class Accounts(Clients):
         put = Put(account.encode(), b"%d" % BALANCE)
 
         def program() -> Program:
-            yield lambda gateway: gateway.execute(put)
+            yield lambda coordinator: coordinator.execute(put)
             return "done"
 
         self._run(done, node, f"put {account}={BALANCE}", program())
@@ -176,7 +176,7 @@ class Accounts(Clients):
         return again
 
     def _run(self, transfer: Transfer, node: NodeId, asks: str, program: Program) -> None:
-        """Run a program on a member's gateway, step by step."""
+        """Run a program on a member's coordinator, step by step."""
         number = self._world.trace.called(transfer.client, node, asks)
         self._commits.began(transfer.request, number)
         keyspace = self.keyspace(node)
@@ -196,7 +196,7 @@ class Accounts(Clients):
                     number, type(refusal).__name__, False if isinstance(refusal, Conflict) else None
                 )
             else:
-                keyspace.run(work(keyspace.gateway), proceed)
+                keyspace.run(work(keyspace.coordinator), proceed)
                 return
             transfer.is_over = True
 

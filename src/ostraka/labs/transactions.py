@@ -11,7 +11,7 @@ from ostraka.labs.accounts import ACCOUNTS, Accounts
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.sharding import recovery, shard
-from ostraka.sharding.coordinator import Committed, Gateway
+from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.ledger import Ledger
 from ostraka.sharding.steps import Work
 from ostraka.simulation.tools.trace import Sink
@@ -76,7 +76,7 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
         f"The ledger commits the transaction with a single entry in its log. Then n{coordinator} crashes before it can "
         "tell the two groups. Alice has no answer, and neither account has its new balance yet.",
         look_at="the events: the ledger has committed the transaction, but no group has got `Resolve`.",
-        function=Gateway.commit,
+        function=Coordinator.commit,
         paper=PAPER,
         node=coordinator,
     )
@@ -109,17 +109,17 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
 
 # The exercise.
 
-_commit = Gateway.commit
+_commit = Coordinator.commit
 
 
 def _commit_without_reads(
-    gateway: Gateway, start: int, reads: Iterable[Any], writes: Iterable[Any], *rest: Any
+    coordinator: Coordinator, start: int, reads: Iterable[Any], writes: Iterable[Any], *rest: Any
 ) -> Work[Committed]:
-    return _commit(gateway, start, (), writes, *rest)
+    return _commit(coordinator, start, (), writes, *rest)
 
 
 def _without_read_check() -> AbstractContextManager[object]:
-    return patch.object(Gateway, "commit", _commit_without_reads)
+    return patch.object(Coordinator, "commit", _commit_without_reads)
 
 
 def _play_write_skew(sink: Sink) -> Iterator[Step]:
@@ -141,7 +141,7 @@ def _play_write_skew(sink: Sink) -> Iterator[Step]:
         "Alice and Bob share their money: one account may be negative, but the sum must not be. Both take 80 at the "
         "same time. Each transaction has read both balances, 50 and 50, and has written only one account.",
         look_at="the balances that the bank reads.",
-        function=Gateway.commit,
+        function=Coordinator.commit,
         paper="Berenson et al., A Critique of ANSI SQL Isolation Levels, §4.2",
     )
     cluster.check_answers()

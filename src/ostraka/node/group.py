@@ -110,7 +110,7 @@ class Group(Driver):
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
         self._has_renounced = False
         self._make_machine: Final = machine
-        self.certified: Final = consensus.signs  # True if snapshots have certified digests.
+        self.byzantine: Final = consensus.signs  # True if members may lie, as with PBFT.
         self._decode: Final = msgspec.msgpack.Decoder(consensus.message).decode
         self._decode_record: Final = record_decoder(consensus.record)
         self._can_wait: Final = consensus.can_wait
@@ -120,7 +120,7 @@ class Group(Driver):
         self._answers: dict[Token, Answer] = {}
         self._operations: dict[Token, OperationDone] = {}
         self.read_waiters: Final = ReadWaiters()
-        self.snapshots: Final = GroupSnapshots(host, flusher, self, new_table, self.certified)
+        self.snapshots: Final = GroupSnapshots(host, flusher, self, new_table, self.byzantine)
         self._handlers: Final = self._effect_handlers()
         self.refresh_copies: Final = Refresher(host, self).begin
 

@@ -40,7 +40,7 @@ class Handover:
     def _targets(self, group: Group) -> tuple[NodeId, ...]:
         """The other connected voters. PBFT has none: the number of a view determines its primary."""
         return (
-            () if group.certified else tuple(sorted(self._host.connected.intersection(group.status().members.voters)))
+            () if group.byzantine else tuple(sorted(self._host.connected.intersection(group.status().members.voters)))
         )
 
     def _ended(self, group: GroupId, error: OstrakaError | None) -> None:

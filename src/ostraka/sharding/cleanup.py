@@ -80,7 +80,7 @@ def _remove_compacted(group: GroupId) -> Work[None]:
 
 
 def compact(ledger: GroupId, data: Sequence[GroupId], revision: int) -> Work[CompactDone | Failure]:
-    """Compact the history below a revision in all groups: see `Gateway.compact`."""
+    """Compact the history below a revision in all groups: see `Coordinator.compact`."""
     snapshot = yield from fresh_snapshot(ledger)
     compacted = snapshot.timestamp
     for group in data:  # An earlier call may have reached only some of them.

@@ -55,7 +55,7 @@ class TxnId(NamedTuple):
     """The id of one attempt of a transaction. Ids sort by their start, so the older transaction comes first."""
 
     start: Timestamp  # The timestamp at which the attempt reads.
-    node: Unsigned  # The gateway that runs the attempt.
+    node: Unsigned  # The coordinator that runs the attempt.
     life: Count  # A new random number at each start of the node, below 2^63.
     number: Count  # Counts the attempts of this life.
 
@@ -383,7 +383,7 @@ class Prepared(Reply, frozen=True, tag=60):
 class Executed(Reply, frozen=True, tag=61):
     """The result of an `Execute`, with `UNDECIDED_REVISION` in place of the revision of its changes.
 
-    All replicas build and store it. So a large one is `OMITTED`, and the gateway asks its own replica for it.
+    All replicas build and store it. So a large one is `OMITTED`, and the coordinator asks its own replica for it.
     """
 
     index: Index

@@ -107,7 +107,7 @@ class Committed(NamedTuple):
     timestamp: Timestamp
 
 
-class Gateway:
+class Coordinator:
     """Runs the requests that one node has received for a sharded keyspace. Its functions are works: see `steps`."""
 
     def __init__(

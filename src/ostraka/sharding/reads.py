@@ -83,7 +83,7 @@ def snapshot_since(ledger: GroupId, at: Timestamp) -> Work[Snapshot]:
 
 
 def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[RangeDone | Failure]:
-    """Answer a range query: see `Gateway.read`."""
+    """Answer a range query: see `Coordinator.read`."""
     if refused := range_error(query):
         return refused
     if at:

@@ -18,7 +18,7 @@ import msgspec
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
-from ostraka.sharding.coordinator import Committed, Gateway
+from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.reads import fresh_snapshot, snapshot_since
 from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.routing import parts_by_owner
@@ -35,21 +35,21 @@ class Reservation(msgspec.Struct, frozen=True, gc=False):
 
 
 def reserve(
-    gateway: Gateway, reads: Iterable[KeyRange], writes: Iterable[bytes], request: bytes, first_start: Timestamp
+    coordinator: Coordinator, reads: Iterable[KeyRange], writes: Iterable[bytes], request: bytes, first_start: Timestamp
 ) -> Work[Reservation]:
     """Lock the ranges and keys that a transaction will probably read and write.
 
-    `request`, `first_start`: as in `Gateway.commit`. Some of the locks may be missing, or end too early. This is safe,
+    `request`, `first_start`: as in `Coordinator.commit`. Some locks may be missing, or end too early. This is safe,
     since the commit checks all reads.
     """
-    before = yield from fresh_snapshot(gateway.ledger)
+    before = yield from fresh_snapshot(coordinator.ledger)
     txn = _txn_id(before.timestamp, request)
     locking = [
-        _lock(gateway.ledger, group, Reserve(txn, first_start or txn.start, ranges, keys))
+        _lock(coordinator.ledger, group, Reserve(txn, first_start or txn.start, ranges, keys))
         for group, ranges, keys in parts_by_owner(before.ranges, reads, writes, bytes)
     ]
     yield Together(tuple(locking))
-    after = yield from fresh_snapshot(gateway.ledger)
+    after = yield from fresh_snapshot(coordinator.ledger)
     return Reservation(txn.start, after.timestamp)
 
 
@@ -64,23 +64,23 @@ def _lock(ledger: GroupId, group: GroupId, command: Reserve) -> Work[None]:
 
 
 def end_and_commit(
-    gateway: Gateway, reserved: Timestamp, request: bytes, start: Timestamp, commit: Work[Committed]
+    coordinator: Coordinator, reserved: Timestamp, request: bytes, start: Timestamp, commit: Work[Committed]
 ) -> Work[Committed]:
     """End a reservation, and `commit` its transaction, which has read at `start`."""
-    yield from snapshot_since(gateway.ledger, start)  # So that `commit` need not wait for it.
+    yield from snapshot_since(coordinator.ledger, start)  # So that `commit` need not wait for it.
     # Each group ends it in the entry that locks the keys for the commit. So no other transaction can lock them first.
     end = Resolve(((_txn_id(reserved, request), ABORTED),))
-    for group in gateway.data:
-        if group == gateway.ledger:  # Its keys come last, after all other groups have answered.
-            gateway.ending_reservations[request] = end
+    for group in coordinator.data:
+        if group == coordinator.ledger:  # Its keys come last, after all other groups have answered.
+            coordinator.ending_reservations[request] = end
         else:
             yield Start(propose(group, end))
     try:
         done = yield from commit
     except OstrakaError:
-        yield from gateway.end_reservation(request)
+        yield from coordinator.end_reservation(request)
         raise
-    yield from gateway.end_reservation(request)
+    yield from coordinator.end_reservation(request)
     return done
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import START_TIMEOUT, ClusterFailed, Node
+from ostraka.harness.cluster import START_TIMEOUT, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.recording import Recorder, Recording
 from ostraka.simulation.tools.trace import Sink
@@ -55,11 +55,11 @@ class ClusterUnderTest(Proxied):
             finally:
                 self._recording = None
 
-    def client(self, *nodes: Node, **options: Any) -> Client:
+    def client(self, *nodes: MemberProcess, **options: Any) -> Client:
         """A client of these members, or of all, for threads. It is closed after the test. `options`: see `Client`."""
         return self._recorded(self._clients.enter_context(Client(**self._client_options(nodes, options))))
 
-    def async_client(self, *nodes: Node, **options: Any) -> AsyncClient:
+    def async_client(self, *nodes: MemberProcess, **options: Any) -> AsyncClient:
         """A client of these members, or of all, for asyncio: use it in `async with`. `options`: see `AsyncClient`."""
         return self._recorded(AsyncClient(**self._client_options(nodes, options)))
 
@@ -68,11 +68,11 @@ class ClusterUnderTest(Proxied):
             self._recording.observe(client)
         return client
 
-    def _client_options(self, nodes: Sequence[Node], options: dict[str, Any]) -> dict[str, Any]:
+    def _client_options(self, nodes: Sequence[MemberProcess], options: dict[str, Any]) -> dict[str, Any]:
         keys = {} if self.keys is None else {"cluster_keys": self.keys / CLUSTER_KEYS_FILE}
         return {"endpoints": [node.endpoint for node in nodes or self.nodes], **keys, **options}
 
-    def leader(self, *nodes: Node, within: float = START_TIMEOUT) -> Node:
+    def leader(self, *nodes: MemberProcess, within: float = START_TIMEOUT) -> MemberProcess:
         """The leader of the latest term among these members, or among all.
 
         Waits until there is one, and raises ClusterFailed after `within` seconds.
@@ -91,24 +91,24 @@ class ClusterUnderTest(Proxied):
             time.sleep(LEADER_CHECK_INTERVAL)
         raise ClusterFailed(f"no member leads after {within:.0f} s: is a majority running and connected?")
 
-    def kill(self, *nodes: Node) -> None:
+    def kill(self, *nodes: MemberProcess) -> None:
         """Kill these members, as a power cut does: what is not synced is lost."""
         for node in nodes:
             node.kill()
 
-    def restart(self, *nodes: Node) -> None:
+    def restart(self, *nodes: MemberProcess) -> None:
         """Start these members again, or all that do not run, and wait until they serve."""
         started = [node for node in nodes or self.nodes if node.pid is None]
         for node in started:
             self.launch(node)
         self.await_ready(nodes=started)
 
-    def pause(self, *nodes: Node) -> None:
+    def pause(self, *nodes: MemberProcess) -> None:
         """Suspend these members until `heal`. It simulates a long stall of their machines."""
         for node in nodes:
             node.signal(signal.SIGSTOP)
 
-    def slow_disk(self, node: Node, seconds: float = 0.1) -> None:
+    def slow_disk(self, node: MemberProcess, seconds: float = 0.1) -> None:
         """Delay each sync of this member's log by this number of seconds, until `heal`."""
         delay_file(node.data).write_text(str(seconds))
 
@@ -120,7 +120,7 @@ class ClusterUnderTest(Proxied):
             node.signal(signal.SIGCONT)
         self.await_ready(nodes=[node for node in self.nodes if node.pid is not None])
 
-    def launch(self, node: Node, flags: Sequence[str] = ()) -> None:
+    def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
         node.stdin = self._input
         super().launch(node, flags)
 

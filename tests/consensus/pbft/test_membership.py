@@ -18,7 +18,7 @@ from ostraka.consensus.pbft.messages import (
     Report,
     SnapshotOffer,
 )
-from ostraka.consensus.pbft.requests import Ledger
+from ostraka.consensus.pbft.requests import ExecutedBatches
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.model.effects import Commit as Executed
 from ostraka.model.effects import Done, FetchSnapshot, Lost, MembersActive, Rejected, Verify, Why
@@ -235,7 +235,7 @@ def test_a_member_that_is_behind_a_change_helps_to_certify_it() -> None:
     lone = Lone()
     lone.do()
     lone.save()
-    change = SnapshotMeta(0, 3, 3, members(1, 2, 3, 4, 5), b"root", Ledger().encode())
+    change = SnapshotMeta(0, 3, 3, members(1, 2, 3, 4, 5), b"root", ExecutedBatches().encode())
     lone.receive(3, SnapshotOffer((), Certified(change, stable(change, (3, 4))), held=3))
     lone.do(SnapshotFetched(change, True), SnapshotInstalled(change))
     assert lone.said(Checkpoint).digest == digest_of(change)
@@ -267,7 +267,7 @@ def test_a_late_first_primary_proposes_after_the_decided_entries() -> None:
 
 def test_a_state_that_was_asked_for_before_changes_brings_them_only_once() -> None:
     """The replica executes two changes while it fetches the state."""
-    nothing = Ledger().encode()
+    nothing = ExecutedBatches().encode()
     one = SnapshotMeta(0, 1, 1, THREE, b"root", nothing)
     two = SnapshotMeta(VIEWS_PER_CONFIGURATION, 2, 2, members(1, 2), b"root", nothing)
     later = SnapshotMeta(VIEWS_PER_CONFIGURATION, 8, 8, two.members)

@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.pbft.messages import Forward, PrePrepare, Report
-from ostraka.consensus.pbft.requests import WINDOW, Ledger
+from ostraka.consensus.pbft.requests import WINDOW, ExecutedBatches
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Why
@@ -16,29 +16,29 @@ from ostraka.model.requests import Batch, Entry, Kind, Request
 from .lone import Lone, batch, commit, forward, new_view, pre_prepare
 
 
-def test_a_ledger_executes_each_batch_once_in_any_order() -> None:
-    ledger = Ledger()
+def test_each_batch_is_executed_once_in_any_order() -> None:
+    executed = ExecutedBatches()
     for number in (2, 1, 4):
-        assert ledger.is_due(batch(b"", number=number))
-        ledger.settle(batch(b"", number=number))
-        assert not ledger.is_due(batch(b"", number=number))
-    assert ledger.is_due(batch(b"", number=3)) and not ledger.is_due(batch(b"", number=WINDOW + 3))
+        assert executed.is_due(batch(b"", number=number))
+        executed.settle(batch(b"", number=number))
+        assert not executed.is_due(batch(b"", number=number))
+    assert executed.is_due(batch(b"", number=3)) and not executed.is_due(batch(b"", number=WINDOW + 3))
 
 
-def test_a_ledger_forgets_earlier_lives() -> None:
+def test_batches_of_earlier_lives_are_forgotten() -> None:
     """Trap 27: batches that a node sent before its restart can't be replayed later."""
-    ledger = Ledger()
-    ledger.settle(Batch(3, 2, 1, b""))
-    assert not ledger.is_due(Batch(3, 1, 9, b"")) and ledger.is_due(Batch(3, 3, 1, b""))
+    executed = ExecutedBatches()
+    executed.settle(Batch(3, 2, 1, b""))
+    assert not executed.is_due(Batch(3, 1, 9, b"")) and executed.is_due(Batch(3, 3, 1, b""))
 
 
-def test_a_ledger_is_the_same_bytes_everywhere() -> None:
-    one, other = Ledger(), Ledger()
+def test_executed_batches_are_the_same_bytes_everywhere() -> None:
+    one, other = ExecutedBatches(), ExecutedBatches()
     for origin, number in ((3, 1), (4, 2), (3, 3)):
         one.settle(Batch(origin, 1, number, b""))
     for origin, number in ((4, 2), (3, 3), (3, 1)):
         other.settle(Batch(origin, 1, number, b""))
-    assert one.encode() == other.encode() == Ledger(one.encode()).encode()
+    assert one.encode() == other.encode() == ExecutedBatches(one.encode()).encode()
 
 
 def test_a_batch_goes_to_the_primary_and_then_to_everybody() -> None:

@@ -9,7 +9,7 @@ import pytest
 from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.messages import Commit, Forward, HardState, Prepare, Report, ViewChange
-from ostraka.consensus.pbft.requests import Ledger
+from ostraka.consensus.pbft.requests import ExecutedBatches
 from ostraka.consensus.raft.messages import Installed
 from ostraka.errors import Corruption
 from ostraka.model.effects import Commit as Done
@@ -65,7 +65,7 @@ def test_decided_entries_after_the_saved_state_are_executed_again() -> None:
     again = before.restart()
     again.do()
     assert [each.index for each in again.all(Done)[0].entries] == [1]
-    later = before.restart(SnapshotMeta(0, 1, 1, FOUR, ledger=before.replica.ledger.encode()))
+    later = before.restart(SnapshotMeta(0, 1, 1, FOUR, ledger=before.replica.executed_batches.encode()))
     later.do()
     assert not later.all(Done)
 
@@ -97,9 +97,9 @@ def test_records_of_another_engine_are_refused() -> None:
         PBFT.restore(2, Settings(), Random(1), signer(2), [Installed(Position(1, 1))], genesis(FOUR), 0)
 
 
-def test_a_replica_from_an_older_copy_continues_after_its_life_in_the_ledger() -> None:
-    ledger = Ledger()
-    ledger.settle(Batch(2, 1 << 40, 1, b""))
-    lone = Lone(applied=SnapshotMeta(0, 1, 1, FOUR, ledger=ledger.encode()))
+def test_a_replica_from_an_older_copy_continues_after_its_last_executed_life() -> None:
+    executed = ExecutedBatches()
+    executed.settle(Batch(2, 1 << 40, 1, b""))
+    lone = Lone(applied=SnapshotMeta(0, 1, 1, FOUR, ledger=executed.encode()))
     lone.propose(1)
-    assert ledger.is_due(lone.said(Forward).batch)
+    assert executed.is_due(lone.said(Forward).batch)

@@ -19,14 +19,14 @@ from typing import Any
 
 from ostraka.cli.__main__ import main as ostraka
 from ostraka.client import Client
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.process.lying_server import BEGINS_INDEX, COMPACTS, KEEPS_DEFERRED
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
 NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new", "*.sock")
 
 
-def ask(node: Node, path: str, keyspace: str = "", **fields: Any) -> Any:
+def ask(node: MemberProcess, path: str, keyspace: str = "", **fields: Any) -> Any:
     """A reply of etcd's JSON gateway. `keyspace`: the sharded keyspace to use; "": the default one."""
     headers = {"Grpc-Metadata-Ostraka-Keyspace": keyspace} if keyspace else {}
     request = urllib.request.Request(f"{node.client_url}/v3/{path}", json.dumps(fields).encode(), headers)
@@ -34,7 +34,7 @@ def ask(node: Node, path: str, keyspace: str = "", **fields: Any) -> Any:
         return json.load(reply)
 
 
-def write(node: Node) -> None:
+def write(node: MemberProcess) -> None:
     """Write the keys that `test_stored_data` expects. The gateway takes them in base64."""
     ask(node, "lease/grant", ID="77", TTL="1000000000")
     for number in range(40):  # Enough for a table of several files.
@@ -46,7 +46,7 @@ def write(node: Node) -> None:
     ask(node, "kv/put", key="AP8=", value="/wA=")  # b"\0\xff": b"\xff\0"
 
 
-def write_users(node: Node) -> None:
+def write_users(node: MemberProcess) -> None:
     """Write a user and a role."""
     ask(node, "auth/user/add", name="ann", password="secret")
     ask(node, "auth/role/add", name="reader")
@@ -54,7 +54,7 @@ def write_users(node: Node) -> None:
     ask(node, "auth/user/grant", user="ann", role="reader")
 
 
-def write_keyspace(node: Node) -> None:
+def write_keyspace(node: MemberProcess) -> None:
     """Create a keyspace with two groups, and write to both."""
     ask(node, "keyspaces/create", name="orders", sharded=True, splits=["bQ=="])  # "m"
     ask(node, "kv/put", "orders", key="YQ==", value="MQ==")  # "a": "1"
@@ -62,12 +62,12 @@ def write_keyspace(node: Node) -> None:
     ask(node, "transactions/commit", "orders", request="AAAAAAAAAAAAAAAAAAAAAA==", writes=writes)
 
 
-def write_large(node: Node) -> None:
+def write_large(node: MemberProcess) -> None:
     """Write a large value, which is stored only once."""
     ask(node, "kv/put", key="bGFyZ2U=", value="AAAA" * 10_000)  # "large"
 
 
-def write_bucket(node: Node) -> None:
+def write_bucket(node: MemberProcess) -> None:
     """Create two buckets, and write to them."""
     ask(node, "buckets/create", name="cart", type="set")
     ask(node, "buckets/create", name="stock", type="bounded-counter")
@@ -78,7 +78,7 @@ def write_bucket(node: Node) -> None:
         client.bucket("stock").counter("nails").add(-3)
 
 
-def save_backups(node: Node, directory: Path) -> None:
+def save_backups(node: MemberProcess, directory: Path) -> None:
     """Save the default keyspace, the sharded keyspace and a bucket."""
     directory.mkdir(parents=True)
     for words in (

@@ -1,4 +1,4 @@
-# The gateway crashes when the ledger has committed the transfer. The clean-up runs on n3, and later on n2. Their
+# The coordinator crashes when the ledger has committed the transfer. The clean-up runs on n3, and later on n2. Their
 # replicas of G2 are late, so they find only the lock in G1.
 put alice 100
 put bob 50

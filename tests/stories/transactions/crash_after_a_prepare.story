@@ -1,4 +1,4 @@
-# The gateway crashes when one of two groups has prepared the transfer.
+# The coordinator crashes when one of two groups has prepared the transfer.
 put alice 100
 put bob 50
 

@@ -1,4 +1,4 @@
-# The gateway crashes when one of two groups has the new version.
+# The coordinator crashes when one of two groups has the new version.
 put alice 100
 put bob 50
 

@@ -1,4 +1,4 @@
-# The gateway crashes when the ledger has committed the transfer. The client gets no answer.
+# The coordinator crashes when the ledger has committed the transfer. The client gets no answer.
 put alice 100
 put bob 50
 

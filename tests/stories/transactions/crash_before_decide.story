@@ -1,4 +1,4 @@
-# The gateway crashes when both groups have prepared the transfer, and the ledger has not decided it.
+# The coordinator crashes when both groups have prepared the transfer, and the ledger has not decided it.
 put alice 100
 put bob 50
 

@@ -1,8 +1,8 @@
 """Stories of transactions over several groups. They are written as in `tests.stories.script`, with other commands.
 
-    put KEY VALUE                     set a key; n2 is the gateway
+    put KEY VALUE                     set a key; n2 is the coordinator
     crash N after COUNT COMMAND       n`N` crashes when the groups have executed so many of these commands from now on
-    transfer AMOUNT FROM TO at N      a client moves an amount in a transaction; n`N` is its gateway
+    transfer AMOUNT FROM TO at N      a client moves an amount in a transaction; n`N` is its coordinator
     repeat at N                       the client of the last transfer got no answer, and repeats its `Commit`
     read KEY … at N                   read keys at one timestamp
     locks                             list the locks
@@ -22,7 +22,7 @@ from typing import Any
 from ostraka.database.commands import Put, Range
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.sharding import commands as c
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from tests.sharding.worlds import LEDGER, NO_FAULTS, Call, Node, Replica, World
 
 
@@ -92,7 +92,7 @@ class Stage(World):
             case ["put", key, value]:
                 self.ask(
                     2,
-                    lambda gateway: gateway.execute(Put(key.encode(), value.encode())),
+                    lambda coordinator: coordinator.execute(Put(key.encode(), value.encode())),
                     lambda done: f"committed at {done.revision}",
                 )
             case ["crash", node, "after", count, kind]:
@@ -108,7 +108,7 @@ class Stage(World):
                     holders = self._leaders[group].machine.read(c.ListPrepared(), self._leaders[group].table)
                     self.say(f"G{group - LEDGER}: {f'locks of {self.name(holders[0])}' if holders else 'no locks'}")
             case ["tidy", node]:
-                self.run(self.nodes[int(node) - 1], self.nodes[int(node) - 1].gateway.tidy(), lambda *_: None)
+                self.run(self.nodes[int(node) - 1], self.nodes[int(node) - 1].coordinator.tidy(), lambda *_: None)
             case ["lag", node, group]:
                 self._late.add((int(node), LEDGER + int(group[1:])))
             case ["wait", seconds]:
@@ -119,16 +119,16 @@ class Stage(World):
             pass
 
     def ask(self, node: int, work: Any, told: Any) -> None:
-        """Let a client call a gateway. `told` makes a line of the result."""
+        """Let a client call a coordinator. `told` makes a line of the result."""
         call = Call(lambda result, error: self.say(f"the client hears: {error or told(result)}"))
         self.nodes[node - 1].calls.append(call)
-        self.run(self.nodes[node - 1], work(self.nodes[node - 1].gateway), call.end)
+        self.run(self.nodes[node - 1], work(self.nodes[node - 1].coordinator), call.end)
 
     def _transfer(self, node: int, amount: int, source: bytes, to: bytes) -> None:
-        def move(gateway: Gateway) -> Any:
+        def move(coordinator: Coordinator) -> Any:
             start, balances = 0, []
             for key in (source, to):
-                found = yield from gateway.read(Range(key), start)
+                found = yield from coordinator.read(Range(key), start)
                 start = start or found.revision
                 balances.append(int(found.kvs[0].value))
             reads = [c.KeyRange(key, key + b"\0") for key in (source, to)]
@@ -136,8 +136,8 @@ class Stage(World):
                 c.Write(key, b"%d" % balance, 0)
                 for key, balance in ((source, balances[0] - amount), (to, balances[1] + amount))
             ]
-            self._commit = lambda gateway: gateway.commit(start, reads, writes, b"request 1")
-            return (yield from self._commit(gateway))
+            self._commit = lambda coordinator: coordinator.commit(start, reads, writes, b"request 1")
+            return (yield from self._commit(coordinator))
 
         self.ask(node, move, self._committed)
 
@@ -145,10 +145,10 @@ class Stage(World):
         return f"committed at {done.timestamp}"
 
     def _read(self, node: int, keys: list[bytes]) -> None:
-        def read(gateway: Gateway) -> Any:
+        def read(coordinator: Coordinator) -> Any:
             start, values = 0, []
             for key in keys:
-                found = yield from gateway.read(Range(key), start)
+                found = yield from coordinator.read(Range(key), start)
                 start = start or found.revision
                 values.append(f"{key.decode()} = {found.kvs[0].value.decode()}")
             return f"{', '.join(values)} at {start}"

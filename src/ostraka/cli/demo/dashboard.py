@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.dashboard.files import headers, make_page
-from ostraka.harness.cluster import HOST, Node
+from ostraka.harness.cluster import HOST, MemberProcess
 from ostraka.harness.proxies import Proxied
 
 TIMEOUT: Final = 5.0  # Seconds in which a member must answer or send an event, and the demo must carry out a fault.
@@ -70,7 +70,7 @@ class Faults:
         done.set()
         return text
 
-    def _carry_out(self, kind: str, node: Node) -> str:
+    def _carry_out(self, kind: str, node: MemberProcess) -> str:
         name = node.name
         match kind:
             case "kill":
@@ -111,7 +111,7 @@ class Faults:
         ]
         return {"enabled": self.enabled, "members": members}
 
-    def reachable(self) -> list[Node]:
+    def reachable(self) -> list[MemberProcess]:
         """The running members, those with most others first."""
         running = [node for node in self.cluster.nodes if node.pid is not None and not node.is_paused]
         is_minority = 2 * len(self.cut) < len(self.cluster.nodes)

@@ -22,7 +22,7 @@ from ostraka.cli.demo.dashboard import Faults
 from ostraka.cli.demo.load import REQUEST_TIMEOUT, Load
 from ostraka.cli.demo.observers import Observers, Sample
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
-from ostraka.harness.cluster import ClusterFailed, Node
+from ostraka.harness.cluster import ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.recording import Recording
 from ostraka.model.ids import Index
@@ -120,7 +120,7 @@ class FailoverDemo:
         self.say(f"{self.load.summary()}.")
         self.completed = True
 
-    def _fail_over(self, leader: Node, sample: Sample) -> None:
+    def _fail_over(self, leader: MemberProcess, sample: Sample) -> None:
         """Kill the leader, wait for a new one, and check that no write is lost."""
         self.say(f"kill -9 {leader.pid}: this was {leader.name}, the leader of epoch {sample.epoch}.")
         acknowledged, killed = self.load.acknowledged, time.monotonic()
@@ -146,7 +146,7 @@ class FailoverDemo:
         samples = [self.observers.sample(node) for node in self.cluster.nodes]
         return [sample.commit for sample in samples if sample is not None]
 
-    def _restart(self, node: Node, goal: Index) -> None:
+    def _restart(self, node: MemberProcess, goal: Index) -> None:
         """Restart a node, and wait until it has applied the log up to this index."""
         started = time.monotonic()
         self.cluster.launch(node)
@@ -161,7 +161,7 @@ class FailoverDemo:
         took = time.monotonic() - started
         self.say(f"{node.name} has caught up after {took:.1f} s: it has applied all missed entries, up to {goal}.")
 
-    def _verify(self, nodes: Sequence[Node]) -> None:
+    def _verify(self, nodes: Sequence[MemberProcess]) -> None:
         """Read all keys from each of these nodes, and compare them with the acknowledged writes. Raises DemoFailed."""
         compared = 0
         wrong = list(self.load.errors)
@@ -191,7 +191,7 @@ class FailoverDemo:
                 if node.pid is None and node.name not in self.faults.killed:
                     self._restart_later(node)
 
-    def _restart_later(self, node: Node) -> None:
+    def _restart_later(self, node: MemberProcess) -> None:
         """Restart a node that has ended. Raises ClusterFailed if it ended soon after its last restart."""
         if time.monotonic() - self._restarted.get(node.name, self.started_at) < MIN_UPTIME:
             self.cluster.check([node])
@@ -200,9 +200,9 @@ class FailoverDemo:
         self.cluster.launch(node)
         self._restarted[node.name] = time.monotonic()
 
-    def _leader(self) -> tuple[Node, Sample]:
+    def _leader(self) -> tuple[MemberProcess, Sample]:
         """Wait until there is a leader."""
-        found: list[tuple[Node, Sample]] = []
+        found: list[tuple[MemberProcess, Sample]] = []
 
         def known() -> bool:
             leading = self.observers.leader()
@@ -261,7 +261,7 @@ class FailoverDemo:
         return Group(table, Text(f"{self.load.summary()}.")) if self.live else table
 
 
-def _row(node: Node, sample: Sample | None) -> list[RenderableType]:
+def _row(node: MemberProcess, sample: Sample | None) -> list[RenderableType]:
     pid = node.pid
     if sample is None or pid is None:
         role = Text("dead", style="red") if pid is None else Text("no answer", style="yellow")

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from ostraka.client import Client
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.harness.cluster import Cluster, Node
+from ostraka.harness.cluster import Cluster, MemberProcess
 
 POLL_INTERVAL: Final = 0.1  # Seconds between two status requests.
 RATE_INTERVAL: Final = 1.0  # Seconds over which the request rate is measured.
@@ -36,7 +36,7 @@ class Sample(NamedTuple):
 class Observer(threading.Thread):
     """A thread that polls one node. `sample` is its last status; None if it does not answer."""
 
-    def __init__(self, node: Node, stopping: threading.Event) -> None:
+    def __init__(self, node: MemberProcess, stopping: threading.Event) -> None:
         super().__init__(name=f"observer-{node.name}", daemon=True)
         self.node: Final = node
         self.stopping: Final = stopping
@@ -94,11 +94,11 @@ class Observers:
             if observer.is_alive():
                 observer.join(2 * REQUEST_TIMEOUT)
 
-    def sample(self, node: Node) -> Sample | None:
+    def sample(self, node: MemberProcess) -> Sample | None:
         """The last known status of a node; None if the node does not answer."""
         return next(observer.sample for observer in self.observers if observer.node is node)
 
-    def leader(self) -> tuple[Node, Sample] | None:
+    def leader(self) -> tuple[MemberProcess, Sample] | None:
         """The leader with the highest epoch, among the nodes that answer. None if there is no leader."""
         leaders = [
             (observer.node, sample)

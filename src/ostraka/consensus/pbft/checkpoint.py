@@ -284,9 +284,11 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     replica.executed = replica.applied = replica.flushed = meta.index
     replica.last_epoch, replica.last_stamp = meta.epoch, meta.stamp
     agreement.correct_clock(replica)
-    replica.ledger = requests.Ledger(meta.ledger)
+    replica.executed_batches = requests.ExecutedBatches(meta.ledger)
     for number in [
-        number for number, each in replica.own_requests.open.items() if replica.ledger.is_settled(each.forward.batch)
+        number
+        for number, each in replica.own_requests.open.items()
+        if replica.executed_batches.is_settled(each.forward.batch)
     ]:
         each = replica.own_requests.open.pop(number)
         replica.own_requests.size -= len(each.forward.batch.requests)

@@ -40,7 +40,7 @@ def execute(replica: Replica) -> None:
             replica.awaited_checkpoint = entry.index
     if entries:
         agreement.correct_clock(replica)
-        replica.effects.append(effects.Commit(tuple(entries), tuple(named), replica.ledger.encode()))
+        replica.effects.append(effects.Commit(tuple(entries), tuple(named), replica.executed_batches.encode()))
         if replica.awaited_checkpoint == replica.executed:
             replica.effects.append(effects.TakeSnapshot(replica.executed, exactly=True))
 
@@ -54,8 +54,8 @@ def as_executed(replica: Replica, entry: Entry) -> Entry:
     """
     batches = []
     for batch in entry.batches:
-        if replica.ledger.is_due(batch):
-            replica.ledger.settle(batch)
+        if replica.executed_batches.is_due(batch):
+            replica.executed_batches.settle(batch)
             batches.append(batch)
         if isinstance(replica.role, Primary):
             replica.role.taken.discard((batch.origin, batch.life, batch.number))

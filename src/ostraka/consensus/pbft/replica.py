@@ -99,7 +99,7 @@ class Replica:
         # Execution.
         self.executed = self.applied = self.flushed = applied.index
         self.last_epoch, self.last_stamp = applied.epoch, applied.stamp
-        self.ledger = requests.Ledger(applied.ledger)
+        self.executed_batches = requests.ExecutedBatches(applied.ledger)
         self.awaited_checkpoint: Index = 0  # Execution waits for this checkpoint; 0: it doesn't wait.
         self.states = checkpoint.States()
 

@@ -1,8 +1,8 @@
-"""Requests: their way from the callers to the primary, and the ledger of executed batches.
+"""Requests: their way from the callers to the primary, and the record of executed batches.
 
 Follows:  Castro and Liskov, OSDI '99, §4.1 (clients), §4.5.2 (timers); TOCS '02, §5.5 (request queues).
 Words:    here the paper's client is a node, which acts for its callers. The node signs ("seals") batches of their
-          requests, and sends each batch until it is executed. The ledger records executed batches. An expected batch
+          requests, and sends each batch until it is executed. Executed batches are recorded. An expected batch
           was sent to all members, because the primary did not order it in time. The life of a node is the time from
           one start to the next; lives are numbered.
 Departs:  the paper's client has one open request and a time stamp. Here a node has a window of numbered batches, which
@@ -39,7 +39,7 @@ REPLY_TIMEOUTS: Final = 5
 """Number of election timeouts after which a caller gets an unknown outcome. The node still repeats the batch."""
 
 
-# The ledger.
+# Executed batches.
 
 
 class Account(msgspec.Struct, array_like=True):
@@ -50,11 +50,11 @@ class Account(msgspec.Struct, array_like=True):
     above: list[int] = []  # Ascending.
 
 
-class Ledger:
+class ExecutedBatches:
     """The executed batches of all nodes, as replicated state. So each batch is executed only once. (OSDI '99 §4.1)"""
 
     def __init__(self, data: bytes = b"") -> None:
-        """`data`: an encoded ledger."""
+        """`data`: a result of `encode`."""
         self._accounts: dict[NodeId, Account] = _decode(data) if data else {}
 
     def life_of(self, node: NodeId) -> int:
@@ -85,7 +85,7 @@ class Ledger:
             account.floor = account.above.pop(0)
 
     def encode(self) -> bytes:
-        """The encoded ledger; the same bytes on all replicas with the same state."""
+        """The encoded record; the same bytes on all replicas with the same state."""
         return _encode(dict(sorted(self._accounts.items())))
 
 
@@ -156,7 +156,7 @@ def is_due(replica: Replica) -> bool:
 def submit(replica: Replica) -> None:
     """Send new batches to the primary. Send batches that are not executed in time to all members. (§4.1)"""
     callers = replica.own_requests
-    if replica.ledger.life_of(replica.id) > replica.life:
+    if replica.executed_batches.life_of(replica.id) > replica.life:
         begin_later_life(replica, callers)
     while (callers.incoming or callers.reading) and is_due(replica):
         seal(replica, callers)
@@ -169,13 +169,13 @@ def submit(replica: Replica) -> None:
 
 
 def begin_later_life(replica: Replica, callers: OwnRequests) -> None:
-    """Continue after the life in the ledger, which an older copy of the disk lacks. Else no batch would be executed."""
+    """Continue after the last executed life, which an older copy of the disk lacks. Else no batch would be executed."""
     for each in callers.open.values():
         callers.size -= len(each.forward.batch.requests)
         give_up(replica, each)
     callers.open.clear()
     step = 1 + replica.life % (1 << LIFE_STEP_BITS)  # These bits are random.
-    replica.life, callers.numbers = replica.ledger.life_of(replica.id) + step, 0
+    replica.life, callers.numbers = replica.executed_batches.life_of(replica.id) + step, 0
     replica.save_state()
 
 
@@ -312,7 +312,7 @@ def on_forward(replica: Replica, sender: NodeId, forward: Forward) -> None:
     """As primary, order the batch. As backup, pass it on to the primary, and expect it to be ordered. (§4.1, §4.4)"""
     batch = forward.batch
     key: BatchId = (batch.origin, batch.life, batch.number)
-    if not replica.ledger.is_due(batch):
+    if not replica.executed_batches.is_due(batch):
         replica.discard(sender, "a batch that was executed, or is outside its node's window")
     elif isinstance(replica.role, Primary):
         add_batch(replica, replica.role, forward)
@@ -341,7 +341,7 @@ def first_pending(replica: Replica) -> BatchId | None:
     waiting = replica.expected_requests.forwards
     while waiting:
         key = next(iter(waiting))
-        if not replica.ledger.is_settled(waiting[key].batch):
+        if not replica.executed_batches.is_settled(waiting[key].batch):
             return key
         del waiting[key]
     return None
@@ -356,7 +356,7 @@ def add_batch(replica: Replica, role: Primary, forward: Forward) -> None:
     key = (batch.origin, batch.life, batch.number)
     if role.batch_bytes > replica.settings.max_uncommitted or has_too_many(role.taken, batch.origin):
         return
-    if key not in role.taken and replica.ledger.is_due(batch):
+    if key not in role.taken and replica.executed_batches.is_due(batch):
         role.taken.add(key)
         role.batches.append((batch, forward.seal))
         role.batch_bytes += len(batch.requests)

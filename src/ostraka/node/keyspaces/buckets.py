@@ -229,7 +229,7 @@ class Buckets:
             self._open()
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_default_group)
-        if not group.certified:
+        if not group.byzantine:
             host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
 
     def known(self) -> KnownBuckets:

@@ -1,4 +1,4 @@
-"""Sharded keyspaces on one node: their groups, which are on every member, and their gateways.
+"""Sharded keyspaces on one node: their groups, which are on every member, and their coordinators.
 
 A row of the default group describes each keyspace. A member opens the groups of a keyspace as soon as it has applied
 the row and made it durable, and again at each start. So if the log has records of a group, the table has its row. After
@@ -60,7 +60,7 @@ from ostraka.sharding.commands import (
     Snapshot,
     Timestamp,
 )
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.ledger import Ledger, LedgerShard
 from ostraka.sharding.permissions import close, require
 from ostraka.sharding.reads import READ_CLOCK
@@ -106,7 +106,7 @@ class OpenKeyspace:
         self.groups: Final = groups
         self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
         life = host.dice.getrandbits(62)
-        self.gateway: Final = Gateway(
+        self.coordinator: Final = Coordinator(
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
         )
         self._runner: Final = StepRunner(host, groups, timeout)
@@ -119,7 +119,7 @@ class OpenKeyspace:
     def run(
         self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
     ) -> None:
-        """Run a work of the gateway: see `StepRunner.run`."""
+        """Run a work of the coordinator: see `StepRunner.run`."""
         if self.is_deleted:
             done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
         else:
@@ -133,7 +133,7 @@ class OpenKeyspace:
             tell()
 
     def read_now(self, snapshot: Snapshot, key: bytes, at: Timestamp = 0) -> FoundAt | None:
-        """Read one key as `Gateway.read` does, if this node can answer at once. None: it can't.
+        """Read one key as `Coordinator.read` does, if this node can answer at once. None: it can't.
 
         `snapshot`: the newest one that this node knows. `at`: the timestamp of the read; 0: that of the snapshot.
         """
@@ -175,7 +175,7 @@ class OpenKeyspace:
         return min(each.compacted for each in held), any(each.is_sweeping for each in held)
 
     def _applied(self, _entry: Entry, outcome: Outcome) -> None:
-        self.gateway.balancer.observe(outcome.changes)
+        self.coordinator.balancer.observe(outcome.changes)
 
     def tidy(self, auth: AuthState) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
@@ -185,7 +185,7 @@ class OpenKeyspace:
 
     def _tidy(self, permissions: int) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
-        yield from self.gateway.tidy()
+        yield from self.coordinator.tidy()
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:
         self._is_tidying = False  # After an error, the next round tries again.

@@ -31,7 +31,7 @@ class RollbackRecovery:
         return self._members_may_lie()
 
     def _members_may_lie(self) -> bool:
-        return any(group.certified for group in self._groups.values())
+        return any(group.byzantine for group in self._groups.values())
 
     def testify(self, peer: NodeId) -> None:
         """Send a member the longest log that it has shown."""

@@ -83,7 +83,7 @@ class RequestRefused(Exception):
         self.status = status
 
 
-class Gateway:
+class JsonGateway:
     """Serves the paths of one member, as an ASGI application."""
 
     def __init__(self, member: Member, router: Router, now: Callable[[], Instant] = now) -> None:
@@ -199,7 +199,7 @@ class Exchange:
 
     def __init__(
         self,
-        gateway: Gateway,
+        gateway: JsonGateway,
         connection: InMemoryConnection,
         method: Method,
         scope: Scope,

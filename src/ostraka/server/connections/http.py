@@ -22,7 +22,7 @@ from uvicorn.server import ServerState
 
 from ostraka.api.services import KEYSPACE
 from ostraka.server.connections.browsers import BrowserRules
-from ostraka.server.connections.gateway import Gateway
+from ostraka.server.connections.gateway import JsonGateway
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION
@@ -54,7 +54,7 @@ class HttpPages:
         `browsers`: the rules for requests to both.
         """
         browsers = browsers or BrowserRules()
-        self.gateway: Final = Gateway(member, router)
+        self.gateway: Final = JsonGateway(member, router)
         self.registry: Final = registry
         self._probes: Final = probes
         registry.register(ProbeMetrics(probes))

@@ -1,4 +1,4 @@
-"""etcd's KV service on sharded keyspaces. It checks requests as `kv` does, and the keyspace's gateway executes them."""
+"""etcd's KV service on sharded keyspaces. It checks requests as `kv` does, and the coordinator executes them."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class ShardedKV:
 
         def begin(version: int) -> Work[RangeDone | Failure]:
             at = max(query.revision, 0) or (clock_of(keyspace) if may_be_old else 0)
-            return permitted(keyspace.gateway.ledger, version, keyspace.gateway.read(query, at), is_local)
+            return permitted(keyspace.coordinator.ledger, version, keyspace.coordinator.read(query, at), is_local)
 
         check = partial(self.member.access.command_refusal, call, query, keyspace.keyspace.name)
         UserCall(self.member, self._range, call, _range_response, writes=False).begin(keyspace, check, begin)
@@ -134,7 +134,9 @@ class ShardedKV:
         if ask is not None:
 
             def begin(version: int) -> Work[CompactDone | Failure]:
-                return permitted_before(keyspace.gateway.ledger, version, keyspace.gateway.compact(ask.revision))
+                return permitted_before(
+                    keyspace.coordinator.ledger, version, keyspace.coordinator.compact(ask.revision)
+                )
 
             check = partial(self.member.access.command_refusal, call, Compact(ask.revision))
             UserCall(self.member, self._compact, call, _compact_response, writes=True).begin(keyspace, check, begin)
@@ -157,7 +159,7 @@ class ShardedKV:
         else:
 
             def begin(version: int) -> Work[Response | Failure]:
-                return permitted(keyspace.gateway.ledger, version, keyspace.gateway.execute(command))
+                return permitted(keyspace.coordinator.ledger, version, keyspace.coordinator.execute(command))
 
             check = partial(self.member.access.command_refusal, call, command, keyspace.keyspace.name)
             UserCall(self.member, tally, call, pack, writes=True).begin(keyspace, check, begin)

@@ -1,7 +1,7 @@
 """Point reads on sharded keyspaces: a fast path for `RangeRequest`s that read one key, as most transactions do.
 
 A point read has the field `key`, optionally `revision` and `serializable`, and no others. If this member can answer it
-at once, it needs none of the steps of a gateway. All linearizable point reads of one turn share one read index of the
+at once, it needs no steps of a coordinator. All linearizable point reads of one turn share one read index of the
 ledger. All other requests go to the KV service for sharded keyspaces.
 
 Evidence: tests/server/test_sharded_point_reads.py: the replies are the same as those of the KV service.

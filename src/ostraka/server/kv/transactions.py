@@ -118,15 +118,15 @@ class Transactions:
         if refusal is not None:
             refuse(call, self._tally, refusal)
             return
-        gateway = keyspace.gateway
+        coordinator = keyspace.coordinator
 
         def begin(version: int) -> Work[Committed]:
-            committing = gateway.commit(
+            committing = coordinator.commit(
                 ask.revision, ask.reads, ask.writes, ask.request, ask.first_revision, bool(ask.reservation)
             )
             if ask.reservation:
-                committing = end_and_commit(gateway, ask.reservation, ask.request, ask.revision, committing)
-            return permitted(gateway.ledger, version, committing)
+                committing = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, committing)
+            return permitted(coordinator.ledger, version, committing)
 
         def check() -> Refusal | None:
             return self._permission_refusal(keyspace, call, ask.reads, ask.writes)
@@ -143,11 +143,11 @@ class Transactions:
         if refusal is not None:
             refuse(call, self._reserve, refusal)
             return
-        gateway = keyspace.gateway
+        coordinator = keyspace.coordinator
 
         def begin(version: int) -> Work[Reservation]:
-            reserving = reserve(gateway, reads, ask.writes, ask.request, ask.first_revision)
-            return permitted_before(gateway.ledger, version, reserving)
+            reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
+            return permitted_before(coordinator.ledger, version, reserving)
 
         check = partial(self._permission_refusal, keyspace, call, reads, writes)
         UserCall(self.member, self._reserve, call, _reserve_response, writes=False).begin(keyspace, check, begin)
@@ -214,7 +214,7 @@ class _Commit(UserCall):
             super().denied(refusal)
             return
         refusing = refuse_request(
-            self.keyspace.gateway.ledger, version, ask.request, ask.first_revision or ask.revision
+            self.keyspace.coordinator.ledger, version, ask.request, ask.first_revision or ask.revision
         )
         self.keyspace.run(refusing, partial(self.call.attempt, self._refused, refusal), self.abort)
 

@@ -217,7 +217,7 @@ class Server:
         consensus = ENGINES[config.consensus]
         keyed = birth.voters if consensus.signs else ()
         self._initial_members = Configuration(birth.voters, keys=tuple([(node, birth.keys[node]) for node in keyed]))
-        machine = partial(Database, certified=consensus.signs, make_application=self._make_application)
+        machine = partial(Database, byzantine=consensus.signs, make_application=self._make_application)
         settings = config.engine_settings(self._scale)
         self.group = self.host.open_group(DEFAULT_GROUP, consensus, machine, self._initial_members, settings)
         self.keyspaces = Keyspaces(self.host, self.group, consensus, settings, config.request_timeout())

@@ -117,7 +117,7 @@ class Member:
 
         It is never 0, because JSON omits zeros, and PBFT's views begin with 0.
         """
-        return max(self.group.epoch, self._restored_term) + self.group.certified
+        return max(self.group.epoch, self._restored_term) + self.group.byzantine
 
     @property
     def packer(self) -> Packer:

@@ -110,7 +110,7 @@ class Buckets:
     def _is_too_early(self) -> bool:
         """True if a member of this cluster may not know buckets yet."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        return overview is not None and overview.cluster_version < VERSION_11 and not self.member.group.certified
+        return overview is not None and overview.cluster_version < VERSION_11 and not self.member.group.byzantine
 
     def _command_handler(
         self, name: str, kind: Any, command_of: Callable[[Any], Command]
@@ -122,7 +122,7 @@ class Buckets:
             ask = parse_request(member, tally, call, kind, message)
             if ask is None:
                 return
-            if member.group.certified:
+            if member.group.byzantine:
                 refuse(call, tally, refusal_of(NO_BUCKETS_WITH_PBFT))
             elif self._is_too_early():
                 refuse(call, tally, refusal_of(NO_BUCKETS_YET))

@@ -52,7 +52,7 @@ from ostraka.sharding.commands import (
     Split,
     Timestamp,
 )
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Work
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
@@ -62,7 +62,7 @@ from ostraka.transport.http2.server import Router, ServerCall, UnaryHandler
 if TYPE_CHECKING:
     from ostraka.node.keyspaces.sharded import OpenKeyspace
 
-MakeWork = Callable[[Gateway, Any], Work[Any]]
+MakeWork = Callable[[Coordinator, Any], Work[Any]]
 """Makes the work of a call from its parsed request."""
 
 PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
@@ -94,7 +94,7 @@ class Keyspaces:
         router.unary(self._delete.path, self.delete)
         router.unary(self._list.path, self._serve_list)
         for name, kind, work_of, pack in (
-            ("Describe", etcd.KeyspaceDescribeRequest, lambda gateway, ask: gateway.snapshot(), _description),
+            ("Describe", etcd.KeyspaceDescribeRequest, lambda coordinator, ask: coordinator.snapshot(), _description),
             ("Split", etcd.KeyspaceSplitRequest, _split, _changed),
             ("Merge", etcd.KeyspaceMergeRequest, _merge, _changed),
             ("Move", etcd.KeyspaceMoveRequest, _move, _changed),
@@ -115,7 +115,7 @@ class Keyspaces:
         group = self.member.group
         if not ask.sharded:
             refuse(call, self._create, NOT_SHARDED)
-        elif group.certified:
+        elif group.byzantine:
             refuse(call, self._create, refusal_of(NO_KEYSPACES_WITH_PBFT))
         elif self._is_too_early():
             refuse(call, self._create, refusal_of(NO_KEYSPACES_YET))
@@ -129,7 +129,7 @@ class Keyspaces:
         ask = parse_request(self.member, self._delete, call, etcd.KeyspaceDeleteRequest, message)
         if ask is None:
             return
-        if self.member.group.certified:
+        if self.member.group.byzantine:
             refuse(call, self._delete, refusal_of(NO_KEYSPACES_WITH_PBFT))
         elif self._is_too_early():
             refuse(call, self._delete, refusal_of(NO_KEYSPACE_CHANGES_YET))
@@ -156,16 +156,16 @@ class Keyspaces:
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def _raise(self, gateway: Gateway, ask: Any) -> Work[Timestamp]:
+    def _raise(self, coordinator: Coordinator, ask: Any) -> Work[Timestamp]:
         """Raise the revision of a keyspace, and compact its history. Returns the new revision."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         if overview is None or overview.cluster_version < VERSION_12:
             raise Refused("a revision can be raised only when all members are upgraded; nothing was done")
         if not 0 <= ask.revision <= MAX_RAISED_CLOCK:
             raise Refused(f"the revision must be between 0 and {MAX_RAISED_CLOCK}; nothing was done")
-        raised = yield from propose(gateway.ledger, RaiseClock(ask.revision))
+        raised = yield from propose(coordinator.ledger, RaiseClock(ask.revision))
         assert isinstance(raised, Outcome), "the ledger never refuses this command"
-        yield from gateway.compact(raised.timestamp)  # It fails only if this revision is compacted already.
+        yield from coordinator.compact(raised.timestamp)  # It fails only if this revision is compacted already.
         return raised.timestamp
 
     def _handler(self, name: str, kind: Any, work_of: MakeWork, pack: PackResult) -> UnaryHandler:
@@ -244,26 +244,26 @@ class _KeyspaceCall(PendingCall):
             self.refuse(keyspace)
         else:
             waiting = ShardedCall(self.member, self.tally, self.call, partial(self.pack, keyspace), writes=False)
-            waiting.run(keyspace, self.work_of(keyspace.gateway, self.ask))
+            waiting.run(keyspace, self.work_of(keyspace.coordinator, self.ask))
 
 
-def _split(gateway: Gateway, ask: Any) -> Work[RangeChanged]:
-    return gateway.change_ranges(Split(ask.key))
+def _split(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+    return coordinator.change_ranges(Split(ask.key))
 
 
-def _merge(gateway: Gateway, ask: Any) -> Work[RangeChanged]:
-    return gateway.change_ranges(Merge(ask.key))
+def _merge(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+    return coordinator.change_ranges(Merge(ask.key))
 
 
-def _move(gateway: Gateway, ask: Any) -> Work[RangeChanged]:
-    snapshot = yield from gateway.snapshot()
+def _move(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+    snapshot = yield from coordinator.snapshot()
     owned = next((each for each in snapshot.ranges if each.start == ask.key), None)
     if owned is None:
         raise Refused(f"no range begins with {ask.key[:64]!r}: split the range at this key first; nothing was done")
-    if ask.group not in gateway.data:
-        groups = ", ".join(map(str, gateway.data))
+    if ask.group not in coordinator.data:
+        groups = ", ".join(map(str, coordinator.data))
         raise Refused(f"{ask.group} is no data group of this keyspace: give one of {groups}; nothing was done")
-    return (yield from gateway.change_ranges(BeginMove(owned.start, owned.epoch, ask.group)))
+    return (yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, ask.group)))
 
 
 def _message(keyspace: Keyspace) -> Any:

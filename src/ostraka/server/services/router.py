@@ -40,7 +40,7 @@ def router_of(member: Member, progress_interval: Duration = WATCH_PROGRESS_INTER
     `progress_interval`: the time between two progress notifications, for watches that request them.
     """
     router = Router()
-    if member.group.certified:
+    if member.group.byzantine:
         router.fields.append((ATTESTED_BY, b"%x" % member.id))
     queue = LockQueue(member.host, member.group, member.access)
     member.on_stop.append(queue.stop)

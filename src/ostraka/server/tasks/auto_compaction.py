@@ -95,7 +95,7 @@ class AutoCompaction:
             revision = known.compactable(keyspace.revision, now)
             if keyspace.is_leader and revision > keyspace.compaction()[0] and self._needed(status):
                 log.info("compacting the history of %s before revision %d", keyspace.keyspace.name, revision)
-                keyspace.run(keyspace.gateway.compact(revision), _ignore)
+                keyspace.run(keyspace.coordinator.compact(revision), _ignore)
 
     def _needed(self, status: DatabaseStatus) -> bool:
         """False if there is enough space that history need not be compacted yet."""

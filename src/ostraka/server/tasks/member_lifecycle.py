@@ -61,7 +61,7 @@ class MembershipView(msgspec.Struct, frozen=True):
     addresses: dict[NodeId, MemberAddress]
     registrations: dict[NodeId, Registration]
     versions: dict[NodeId, int]  # Command versions; members with version 1 are missing.
-    certified: bool = False  # True if members may lie.
+    byzantine: bool = False  # True if members may lie.
 
     @property
     def started(self) -> frozenset[NodeId]:
@@ -84,7 +84,7 @@ class MembershipView(msgspec.Struct, frozen=True):
 
     def quorum(self, voters: Iterable[NodeId]) -> Quorum:
         """The quorums of these voters."""
-        return byzantine(voters) if self.certified else majority(voters)
+        return byzantine(voters) if self.byzantine else majority(voters)
 
     def with_voter(self, node: NodeId) -> Members:
         """The configuration with this member as a voter."""
@@ -108,7 +108,7 @@ def membership_view(host: Host, group: Group) -> MembershipView | None:
         return None
     registrations = {each.member.id: each for each in known.registrations}
     return MembershipView(
-        group.meta.members, dict(known.addresses), registrations, dict(known.versions), group.certified
+        group.meta.members, dict(known.addresses), registrations, dict(known.versions), group.byzantine
     )
 
 
@@ -124,7 +124,7 @@ def was_removed(host: Host, group: Group, node: NodeId) -> bool:
     registers. If it was removed before, its absence is the proof.
     """
     view = membership_view(host, group)
-    if view is None or (group.certified and node in group.status().members.everyone()):
+    if view is None or (group.byzantine and node in group.status().members.everyone()):
         return False
     if not all(is_outside(host, each, node) for each in host.groups.values() if each is not group):
         return False
@@ -132,7 +132,7 @@ def was_removed(host: Host, group: Group, node: NodeId) -> bool:
         return False  # This node does not know the members of these groups yet.
     place = view.addresses.get(node)
     if place is None:
-        return group.certified and node in group.initial_members
+        return group.byzantine and node in group.initial_members
     return place.status is MembershipStatus.REMOVED
 
 
@@ -216,7 +216,7 @@ class MemberLifecycle:
         blank = status.epoch == 0 and status.last == self._birth.index and not status.recovering_log
         if blank and self.host.identity.member in first and len(first) > 1:
             own_id, (proven, _) = self.host.identity.member, phases(first, self._settings.phase2_quorum)
-            if self.group.certified:
+            if self.group.byzantine:
                 self.host.links.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
             else:
                 self.host.links.probation = Probation(own_id, proven)
@@ -261,7 +261,7 @@ class MemberLifecycle:
             return
         if self.group.query(ReadStatus()).cluster_version >= VERSION_11:
             self._use_newest_format()
-        speaks_for = (self.host.identity.member,) if self.group.certified else self._birth.voters
+        speaks_for = (self.host.identity.member,) if self.group.byzantine else self._birth.voters
         if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
             peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)
             self._propose(encode(InitialMembers(peers)), lambda reply: self._look())
@@ -272,7 +272,7 @@ class MemberLifecycle:
             self._propose(self._announcement, self._registration_answered)
         elif self._may_record_tls(view):
             self._propose(encode(UpdateMember(self.host.identity.member, self._peer_urls)), lambda reply: None)
-        elif self.group.certified:
+        elif self.group.byzantine:
             return  # Operators promote members where some may lie.
         elif view.versions.get(self.host.identity.member, 1) != self._version:
             self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._version_answered)

@@ -114,7 +114,7 @@ class RegularBackups:
 
             host.attempt(partial(host.flusher.flush, flushed))
 
-        keyspace.run(keyspace.gateway.complete_snapshot(), complete)
+        keyspace.run(keyspace.coordinator.complete_snapshot(), complete)
 
     def _keyspace_ended(self, failure: str) -> None:
         self._note("sharded keyspace", failure, self._output)

@@ -55,7 +55,7 @@ class _ObservedDatabase(Database):
     def __init__(
         self,
         table: Table,
-        certified: bool,
+        byzantine: bool,
         answered: Callable[[Any, Any], None],
         own: OwnMachine | None,
         version: int,
@@ -63,7 +63,7 @@ class _ObservedDatabase(Database):
     ) -> None:
         """`own` is a user's own state machine. It runs beside the database."""
         self.version = version
-        super().__init__(table, certified, make_application)
+        super().__init__(table, byzantine, make_application)
         self._answered: Final = answered
         self._own: Final = own
 
@@ -95,7 +95,7 @@ class ClusterConfig:
         self.flush_policy: Final = flush_policy
 
 
-class Member:
+class SimulatedMember:
     """A member of a simulated cluster: it crashes and restarts, and its disk and flushed table survive."""
 
     def __init__(self, world: World, node: NodeId, config: ClusterConfig, birth: Birth | None = None) -> None:

@@ -23,7 +23,7 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.snapshots.transfer import CHUNK_TIMEOUT, MAX_ATTEMPTS
 from ostraka.simulation.cluster.computer import Crashed
-from ostraka.simulation.cluster.member import ClusterConfig, Member, peer_url
+from ostraka.simulation.cluster.member import ClusterConfig, SimulatedMember, peer_url
 from ostraka.simulation.cluster.network import SimulatedNetwork
 from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
 from ostraka.simulation.faults.fault_plan import (
@@ -137,7 +137,8 @@ class World:
         self.member_churn: Final = MemberChurn(self, config.members, self.dice("census"))
         urls: dict[NodeId, tuple[str, ...]] = {node: (peer_url(node),) for node in self.nodes}
         self.members: Final = {
-            node: Member(self, node, config, Birth("", config.members.voters, urls, f"n{node}")) for node in self.nodes
+            node: SimulatedMember(self, node, config, Birth("", config.members.voters, urls, f"n{node}"))
+            for node in self.nodes
         }
         self.network: Final = SimulatedNetwork(self, self.dice("network"))
         self.network.on_send = self.judge.sent
@@ -266,7 +267,7 @@ class World:
 
     def add_node(self, node: NodeId) -> None:
         """Add a node with an empty disk to the cluster."""
-        self.members[node] = Member(self, node, self._config)
+        self.members[node] = SimulatedMember(self, node, self._config)
         self.nodes.append(node)
         for fault in self.faults:
             if not self.faults_ended:
@@ -285,7 +286,7 @@ class World:
 
     def add_twin(self, traitor: NodeId) -> None:
         """Start a second process with the traitor's identity, on another computer."""
-        self.members[-traitor] = Member(self, -traitor, self._config, self.members[traitor].birth)
+        self.members[-traitor] = SimulatedMember(self, -traitor, self._config, self.members[traitor].birth)
         self._become_traitor(-traitor)
 
     def _become_traitor(self, node: NodeId) -> None:

@@ -65,7 +65,7 @@ def readable(thing: object) -> str:
     return re.sub(r"n?(\d{14,})", lambda found: f"n{int(found[1]) // MEMBER_ID_UNIT}", str(thing))
 
 
-class Member:
+class SmallMember:
     """A replica with its disk, its open saves, and the messages that wait for them.
 
     `sent`, `decided` and `answered` are the results of the last turn. Members in `SmallWorld.replicas` must never be
@@ -97,7 +97,7 @@ class Member:
         self.decided: list[Entry] = []
         self.answered: list[tuple[int, Index]] = []
 
-    def copy(self) -> Member:
+    def copy(self) -> SmallMember:
         """Copy the member for its next turn."""
         other = copy(self)
         other.engine = deepcopy(self.engine)

@@ -40,8 +40,8 @@ from ostraka.simulation.tools.small_member import (
     TIMEOUT,
     WRITE,
     Envelope,
-    Member,
     Move,
+    SmallMember,
     comparable,
     key_of,
     readable,
@@ -120,7 +120,7 @@ class SmallWorld:
         ids = tuple([MEMBER_ID_UNIT * n for n in range(1, nodes + 1)])
         self.engine: Final = engine
         self.members: Final = Members(ids, keys=tuple([(n, key_of(n)) for n in ids]) if engine.signs else ())
-        self.replicas: Final[_Numbered[Member]] = _Numbered()
+        self.replicas: Final[_Numbered[SmallMember]] = _Numbered()
         self.envelopes: Final[_Numbered[Envelope]] = _Numbered()
         self.entries: Final[_Numbered[Decided]] = _Numbered()
         self._lies: Final = lies
@@ -143,7 +143,7 @@ class SmallWorld:
 
     def initial(self) -> Iterator[State]:
         liars = {lie.sender for lie in self._lies}
-        honest = [Member(self.engine, self.members, n) for n in self.members.voters if n not in liars]
+        honest = [SmallMember(self.engine, self.members, n) for n in self.members.voters if n not in liars]
         state = State(tuple([self._number(member) for member in honest]), 0, self._limits)
         yield (self._elect_first_member(state) if self._led else state)._replace(sent=self._send(self._lies))
 
@@ -182,7 +182,7 @@ class SmallWorld:
                 next_state = state if self._doubles else state._replace(sent=state.sent ^ 1 << number)
                 yield envelope, self._next_state(next_state, position, outcome, state.remaining)
 
-    def _moves(self, member: Member, remaining: Remaining) -> Iterator[tuple[Move, Remaining]]:
+    def _moves(self, member: SmallMember, remaining: Remaining) -> Iterator[tuple[Move, Remaining]]:
         node = member.id
         if member.saving:
             yield Move(node, SAVE_DONE), remaining
@@ -243,7 +243,7 @@ class SmallWorld:
         decided = tuple([self.entries.number(entry, Decided(entry, epoch)) for entry in member.decided])
         return Outcome(self._number(member), self._send(member.sent), decided, tuple(member.answered))
 
-    def _number(self, member: Member) -> int:
+    def _number(self, member: SmallMember) -> int:
         return self.replicas.number(member.comparable_state({}), member)
 
     def _send(self, envelopes: Sequence[Envelope]) -> int:

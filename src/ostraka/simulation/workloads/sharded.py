@@ -1,6 +1,6 @@
 """Interactive transactions in a sharded keyspace, while its ranges split, merge and move.
 
-An operation's program yields functions that get a node's `Gateway` and return its work, and receives the results.
+An operation's program yields functions that get a node's `Coordinator` and return its work, and receives the results.
 `sharded_histories` has the workloads.
 """
 
@@ -17,7 +17,7 @@ from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.sharded import OpenKeyspace
 from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Split, Write
-from ostraka.sharding.coordinator import Gateway
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.histories import Call, OperationFailed, RecordedWorkload
@@ -31,7 +31,7 @@ MAX_ATTEMPTS: Final = 10
 
 RANGE_CHANGE_INTERVAL: Final[Duration] = 200 * MILLISECOND
 
-Program = Generator[Callable[[Gateway], Work[Any]], Any, Any]
+Program = Generator[Callable[[Coordinator], Work[Any]], Any, Any]
 
 
 class Transaction:
@@ -45,7 +45,7 @@ class Transaction:
     def range(self, first: bytes, end: bytes) -> Program:
         """The keys and values from `first` up to `end`; of the key `first` if `end` is empty."""
         query = Range(first, end)
-        found = yield lambda gateway: gateway.read(query, self.start)
+        found = yield lambda coordinator: coordinator.read(query, self.start)
         if isinstance(found, Failure):
             raise Refused(found.message)
         self.start = self.start or found.revision
@@ -71,7 +71,9 @@ class Transaction:
         unknown = False
         for _ in range(MAX_ATTEMPTS):
             try:
-                committed = yield lambda gateway: gateway.commit(self.start, reads, writes, request, first_start)
+                committed = yield lambda coordinator: coordinator.commit(
+                    self.start, reads, writes, request, first_start
+                )
             except Conflict:
                 raise
             except (NotExecuted, OutcomeUnknown) as error:
@@ -81,21 +83,21 @@ class Transaction:
         raise OutcomeUnknown("no answer") if unknown else NotExecuted("refused")
 
 
-def change_any_range(gateway: Gateway, dice: Dice, keys: Sequence[bytes]) -> Work[None]:
+def change_any_range(coordinator: Coordinator, dice: Dice, keys: Sequence[bytes]) -> Work[None]:
     """Split, merge or move any range, or cancel its move. `keys`: where ranges may be split."""
-    snapshot = yield from gateway.snapshot()
+    snapshot = yield from coordinator.snapshot()
     owned = snapshot.ranges[roll(dice, len(snapshot.ranges))]
-    others = [group for group in gateway.data if group != owned.owners[-1][1]]
+    others = [group for group in coordinator.data if group != owned.owners[-1][1]]
     what = roll(dice, 5)
     if owned.moving_to:
         if not what:
-            yield from gateway.change_ranges(EndMove(owned.start, owned.epoch, cancel=True))
+            yield from coordinator.change_ranges(EndMove(owned.start, owned.epoch, cancel=True))
     elif not what:
-        yield from gateway.change_ranges(Merge(owned.start))
+        yield from coordinator.change_ranges(Merge(owned.start))
     elif what == 1:
-        yield from gateway.change_ranges(Split(keys[roll(dice, len(keys))]))
+        yield from coordinator.change_ranges(Split(keys[roll(dice, len(keys))]))
     else:
-        yield from gateway.change_ranges(BeginMove(owned.start, owned.epoch, others[roll(dice, len(others))]))
+        yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, others[roll(dice, len(others))]))
 
 
 class ShardedWorkload(RecordedWorkload):
@@ -178,7 +180,7 @@ class ShardedWorkload(RecordedWorkload):
     def _change_range(self, node: int) -> None:
         keyspace = self._keyspace(node)
         if keyspace is not None:
-            keyspace.run(change_any_range(keyspace.gateway, self._dice, self.KEYS), _ignore)
+            keyspace.run(change_any_range(keyspace.coordinator, self._dice, self.KEYS), _ignore)
 
     def _any_node(self) -> int:
         return self._world.nodes[roll(self._dice, len(self._world.nodes))]
@@ -195,7 +197,7 @@ class ShardedWorkload(RecordedWorkload):
             result = yield from function(transaction)
             if transaction.writes and not transaction.start:
                 # Otherwise, nothing would show that a repeated call is more than an hour old.
-                transaction.start = (yield Gateway.snapshot).timestamp
+                transaction.start = (yield Coordinator.snapshot).timestamp
             first_start = first_start or transaction.start
             try:
                 if transaction.writes:
@@ -209,7 +211,7 @@ class ShardedWorkload(RecordedWorkload):
         raise OperationFailed
 
     def _continue_program(self, call: Call, reply: Any, error: OstrakaError | None = None) -> None:
-        """Continue the program until it needs the gateway or returns."""
+        """Continue the program until it needs the coordinator or returns."""
         keyspace = self._keyspace(call.node)
         program: Any = call.program
         for node in self._world.nodes:
@@ -226,7 +228,9 @@ class ShardedWorkload(RecordedWorkload):
         except OutcomeUnknown:
             self._answered(call, Type.INFO)
         else:
-            self._permissions.serve(call.node, keyspace, work(keyspace.gateway), partial(self._continue_program, call))
+            self._permissions.serve(
+                call.node, keyspace, work(keyspace.coordinator), partial(self._continue_program, call)
+            )
 
 
 def _ignore(result: object, error: OstrakaError | None) -> None:

@@ -80,7 +80,7 @@ class DeletedKeyspaces(ShardedLists):
             return
         keyspace = member.keyspaces.get(self.NAME)
         if keyspace is not None and roll(self._dice, 2):
-            keyspace.run(keyspace.gateway.execute(Put(b"k", bytes(100))), lambda result, error: None)
+            keyspace.run(keyspace.coordinator.execute(Put(b"k", bytes(100))), lambda result, error: None)
             return
         command: Command = DeleteKeyspace(self.NAME)
         if keyspace is None:

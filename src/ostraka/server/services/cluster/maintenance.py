@@ -130,7 +130,7 @@ class Maintenance:
         ask = parse_request(member, tally, call, etcd.MoveLeaderRequest, message)
         if ask is None:
             return
-        if member.group.certified:
+        if member.group.byzantine:
             refuse(call, tally, NO_CHOICE)
         elif member.group.role != "leader":
             refuse(call, tally, _NOT_LEADER)
@@ -166,7 +166,7 @@ class Maintenance:
             changing = _AlarmCall(member, tally, call, alarm, raises)
             member.group.propose(Request(encode(SetAlarm(ask.memberID, ask.alarm, raises))), changing.answered)
         elif raises:
-            refuse(call, tally, _NO_ALARMS_WITH_PBFT if member.group.certified else _NO_ALARMS_YET)
+            refuse(call, tally, _NO_ALARMS_WITH_PBFT if member.group.byzantine else _NO_ALARMS_YET)
         elif alarm in overview.alarms:
             changing = _AlarmCall(member, tally, call, alarm, raises)
             member.group.propose(Request(encode(Alarm(ask.memberID, False))), changing.answered)

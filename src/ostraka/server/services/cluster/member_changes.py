@@ -131,7 +131,7 @@ class MemberChange:
             self._answer(SERVER_STOPPED)
         elif not self._attempted and (refused := self.refusal()) is not None:
             self._answer(refused)
-        elif (self._attempted or (view.certified and self.node in view.addresses)) and self.is_done(view):
+        elif (self._attempted or (view.byzantine and self.node in view.addresses)) and self.is_done(view):
             self._answer(None)
         elif (refused := self.objection(view)) is not None:
             self._answer(refused)
@@ -167,7 +167,7 @@ class MemberChange:
             self.group.propose(Request(encode(command)), self.guarded(prepared))
 
     def _change(self, target: Members) -> None:
-        if self.group.certified:
+        if self.group.byzantine:
             self.host.clock.call_at(
                 self.host.clock.now() + MATCH_RETRIES * self.retry_interval, self.guarded(self._ask_another_member)
             )
@@ -221,7 +221,7 @@ class MemberAdd(MemberChange):
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node in view.configuration.everyone():
             return MEMBER_EXISTS
-        if not view.certified and any(node not in view.addresses for node in view.configuration.everyone()):
+        if not view.byzantine and any(node not in view.addresses for node in view.configuration.everyone()):
             return UNHEALTHY  # A new cluster has not recorded all addresses yet.
         if any(
             place.status is MembershipStatus.MEMBER and set(place.peer_urls) & set(self.peer_urls)
@@ -277,7 +277,7 @@ class MemberRemove(MemberChange):
             return MEMBER_NOT_FOUND
         if self.node in view.configuration.learners:
             return None
-        if view.certified and len(view.configuration.voters) == MIN_BYZANTINE_VOTERS:
+        if view.byzantine and len(view.configuration.voters) == MIN_BYZANTINE_VOTERS:
             return TOO_FEW_VOTERS
         if not may_remove_voter(view, self.node):
             return NOT_ENOUGH_STARTED

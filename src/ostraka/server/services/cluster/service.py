@@ -90,7 +90,7 @@ class Cluster:
         host = self.member.host
         urls = _urls(ask.peerURLs)
         change: MemberAdd
-        if self.member.group.certified:
+        if self.member.group.byzantine:
             change = MemberAddWithKey(host, self.member.group, urls, _key(call.head.metadata.get(KEY, "")), answer)
         else:
             node = identity.added_member_id(urls, host.dice.getrandbits(64))

@@ -100,7 +100,7 @@ class Snapshots:
             else:
                 self._begin(call, (keyspace.keyspace.ledger, snapshot.timestamp))
 
-        keyspace.run(keyspace.gateway.complete_snapshot(), call.guarded(complete), call.abort)
+        keyspace.run(keyspace.coordinator.complete_snapshot(), call.guarded(complete), call.abort)
 
     def _begin(self, call: ServerCall, keyspace: Sequence[int] = ()) -> None:
         if self.member.start_backup is None:

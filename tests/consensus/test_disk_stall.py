@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.disk_stall import UNDECIDED_BYTES_PER_TIMEOUT
 from ostraka.consensus.raft.messages import Appended
+from ostraka.consensus.shared.disk_stall import UNDECIDED_BYTES_PER_TIMEOUT
 from ostraka.model.events import Propose, Saved
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request

@@ -13,7 +13,7 @@ import ostraka
 from ostraka.checkers.history import Operation
 from ostraka.checkers.sessions import check_sessions
 from ostraka.checkers.staleness import check_bounded
-from ostraka.consensus.clock_drift import outlasting
+from ostraka.consensus.shared.clock_drift import outlasting
 from ostraka.database import commands as c
 from ostraka.errors import FutureRevision, Outdated, StorageError
 from ostraka.model.consistency import Consistency, ReadLevel

@@ -14,7 +14,8 @@ import pytest
 
 from ostraka.consensus import multipaxos as paxos
 from ostraka.consensus.multipaxos import MULTIPAXOS
-from ostraka.consensus.raft import RAFT, election, leader_lease, messages, replica, replication
+from ostraka.consensus.raft import RAFT, election, leader_lease, messages, replication
+from ostraka.consensus.raft.engine import ON_MESSAGE
 from ostraka.consensus.raft.replica import Replica
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND
@@ -134,7 +135,7 @@ def waits_from_its_own_start(patch: Patch) -> None:
 
 def ignores_the_duration_in_messages(patch: Patch) -> None:
     rewrite(patch, replication, "on_append", "leader_lease.adopt(replica, message.lease)", "pass")
-    patch.setitem(replica.ON_MESSAGE, messages.Append, replication.on_append)
+    patch.setitem(ON_MESSAGE, messages.Append, replication.on_append)
 
 
 def never_waits_after_a_transfer(patch: Patch) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.consensus.raft import RAFT, election, reads, replica
+from ostraka.consensus.raft.engine import ON_MESSAGE
 from ostraka.consensus.raft.messages import RequestVote, Vote
 from ostraka.model.ids import NodeId
 from ostraka.simulation.tools.explore import explore
@@ -75,7 +76,7 @@ def test_a_vote_lost_in_a_crash_is_found(monkeypatch: pytest.MonkeyPatch) -> Non
         election.on_request_vote(node, sender, ask)
         node.records = before
 
-    monkeypatch.setitem(replica.ON_MESSAGE, RequestVote, forgets)
+    monkeypatch.setitem(ON_MESSAGE, RequestVote, forgets)
     violation = SmallWorld(RAFT, wakes=2, crashes=1).explore().violation
     assert violation is not None
     assert "n3 crashes and restarts" in violation.trace

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus import disk_stall
+from ostraka.consensus.shared import disk_stall
 from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault

@@ -14,10 +14,12 @@ from typing import Any
 
 import pytest
 
-from ostraka.consensus import log_recovery, pending_requests
-from ostraka.consensus.raft import election, messages, reads, replica, replication
+from ostraka.consensus import pending_requests
+from ostraka.consensus.raft import election, messages, reads, replication
+from ostraka.consensus.raft.engine import ON_MESSAGE
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.replica import Replica
+from ostraka.consensus.shared import log_recovery
 from ostraka.database.sessions import Sessions
 from ostraka.node.flushing import Flusher
 from ostraka.node.group import Group
@@ -78,7 +80,7 @@ def votes_twice(patch: Patch) -> None:
         replica.voted_for = None
         election.on_request_vote(replica, sender, ask)
 
-    patch.setitem(replica.ON_MESSAGE, messages.RequestVote, on_request_vote)
+    patch.setitem(ON_MESSAGE, messages.RequestVote, on_request_vote)
 
 
 def forgets_its_vote(patch: Patch) -> None:
@@ -94,7 +96,7 @@ def forgets_its_vote(patch: Patch) -> None:
 def votes_for_every_candidate(patch: Patch) -> None:
     for name, message in (("on_request_vote", messages.RequestVote), ("on_ask_pre_vote", messages.AskPreVote)):
         rewrite(patch, election, name, " and ask.last >= replica.log.last", "")
-        patch.setitem(replica.ON_MESSAGE, message, getattr(election, name))
+        patch.setitem(ON_MESSAGE, message, getattr(election, name))
 
 
 def commits_uncompared_entries(patch: Patch) -> None:
@@ -168,7 +170,7 @@ def denies_possible_executions(patch: Patch) -> None:
 def votes_before_log_recovery(patch: Patch) -> None:
     for name, message in (("on_request_vote", messages.RequestVote), ("on_ask_pre_vote", messages.AskPreVote)):
         rewrite(patch, election, name, " and replica.recovery is None", "")
-        patch.setitem(replica.ON_MESSAGE, message, getattr(election, name))
+        patch.setitem(ON_MESSAGE, message, getattr(election, name))
 
 
 def continues_with_a_damaged_log(patch: Patch) -> None:

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
+from ostraka.consensus.raft.engine import RaftEngine
 from ostraka.consensus.raft.invariants import ElectionSafety
-from ostraka.consensus.raft.replica import Replica
 from ostraka.model.ids import MILLISECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.fault_plan import STANDARD_FAULTS, PlannedFault, parse_fault
@@ -124,7 +124,7 @@ def test_naming_the_drawn_faults_gives_the_same_run() -> None:
     [
         (ElectionSafety, "observe", "election safety"),
         (Registers, "verdict", "answers to clients"),
-        (Replica, "step", ""),
+        (RaftEngine, "step", ""),
     ],
 )
 def test_a_violation_names_the_invariant(owner: type, check: str, blamed: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,16 +12,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
 from ostraka.model.effects import Done, Effect, Lost, Named, ReadAt, Rejected, Why
 from ostraka.model.engine import Settings
 from ostraka.model.events import Propose, Read
 from ostraka.model.ids import Duration, Index, Instant, NodeId, Token
 from ostraka.model.requests import Batch, Entry, Request, pack
-
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import Replica
 
 HOLD_TIMEOUTS: Final = 2
 """Maximum time that a batch waits until a leader is known, in election timeouts."""
@@ -41,7 +38,7 @@ NUMBERS_REMEMBERED: Final = 1024
 
 @dataclass(slots=True)
 class PendingBatch:
-    """A batch that is not decided yet. It holds requests that arrived in the same call of `Replica.step`."""
+    """A batch that is not decided yet. It holds requests that arrived in the same call of `step`."""
 
     tokens: tuple[Token, ...]
     batch: Batch
@@ -338,27 +335,31 @@ class PendingRequests:
         self.effects.append(Rejected(tuple(tokens), why, self.leader))
 
 
-# These functions handle events for Raft and Multi-Paxos.
+class ServingReplica(Protocol):
+    """A replica of any engine, as the following handlers see it."""
+
+    pending: PendingRequests
+    recovery: Any  # None, unless the replica recovers its log.
 
 
-def on_propose(replica: Replica, event: Propose) -> None:
+def on_propose(replica: ServingReplica, event: Propose) -> None:
     """Keep new requests until `submit` gives them to the leader."""
     if (why := refusal_reason(replica)) is not None:
         tokens = tuple([token for token, _ in event.requests])
-        replica.effects.append(Rejected(tokens, why, replica.leader))
+        replica.pending.effects.append(Rejected(tokens, why, replica.pending.leader))
     else:
         replica.pending.new_requests.extend(event.requests)
 
 
-def on_read(replica: Replica, event: Read) -> None:
+def on_read(replica: ServingReplica, event: Read) -> None:
     """Keep new reads until `request_reads` requests a read index for them."""
     if (why := refusal_reason(replica)) is not None:
-        replica.effects.append(Rejected(event.tokens, why, replica.leader))
+        replica.pending.effects.append(Rejected(event.tokens, why, replica.pending.leader))
     else:
         replica.pending.new_reads.extend(event.tokens)
 
 
-def refusal_reason(replica: Replica) -> Why | None:
+def refusal_reason(replica: ServingReplica) -> Why | None:
     """Return the reason why this replica does not serve clients now; None: it serves them."""
     if replica.pending.stopped:
         return Why.FINISHED

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from unittest.mock import patch
 
-from ostraka.consensus.raft import election, replica, replication
+from ostraka.consensus.raft import election, replication
+from ostraka.consensus.raft.engine import ON_MESSAGE, on_higher_term
 from ostraka.consensus.raft.messages import RequestVote
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower
@@ -115,7 +116,7 @@ def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
         f"member always accepts the higher term, so n{old} follows n{new}. The members refuse messages of lower terms, "
         "so an old leader can't change their logs.",
         look_at=f"the role and the term of n{old}.",
-        function=replica.on_higher_term,
+        function=on_higher_term,
         paper="Raft §5.1",
         node=old,
     )
@@ -131,7 +132,7 @@ def _vote_again(voter: Replica, candidate: NodeId, ask: RequestVote) -> None:
 
 
 def _without_single_vote() -> AbstractContextManager[object]:
-    return patch.dict(replica.ON_MESSAGE, {RequestVote: _vote_again})
+    return patch.dict(ON_MESSAGE, {RequestVote: _vote_again})
 
 
 def _play_two_candidates(sink: Sink) -> Iterator[Step]:

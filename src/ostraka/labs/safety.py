@@ -9,7 +9,8 @@ from unittest.mock import patch
 import msgspec
 
 from ostraka.consensus.quorum import Quorum, reached
-from ostraka.consensus.raft import election, replica, replication
+from ostraka.consensus.raft import election, replication
+from ostraka.consensus.raft.engine import ON_MESSAGE
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import AskPreVote, RequestVote
 from ostraka.consensus.raft.replica import Replica
@@ -165,7 +166,7 @@ def _support_blindly(voter: Replica, candidate: NodeId, ask: AskPreVote) -> None
 
 
 def _without_comparison() -> AbstractContextManager[object]:
-    return patch.dict(replica.ON_MESSAGE, {RequestVote: _vote_blindly, AskPreVote: _support_blindly})
+    return patch.dict(ON_MESSAGE, {RequestVote: _vote_blindly, AskPreVote: _support_blindly})
 
 
 def _count_all_copies(quorum: Quorum, match: Mapping[NodeId, Index], log: Log, term: int, commit: Index) -> Index:

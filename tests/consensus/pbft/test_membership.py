@@ -18,8 +18,8 @@ from ostraka.consensus.pbft.messages import (
     Report,
     SnapshotOffer,
 )
-from ostraka.consensus.pbft.requests import ExecutedBatches
 from ostraka.consensus.pbft.roles import Primary
+from ostraka.consensus.pbft.state import ExecutedBatches
 from ostraka.model.effects import Commit as Executed
 from ostraka.model.effects import Done, FetchSnapshot, Lost, MembersActive, Rejected, Verify, Why
 from ostraka.model.events import ChangeMembers, SnapshotFetched, SnapshotInstalled, SnapshotTaken

@@ -6,8 +6,8 @@ import pytest
 
 from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.pbft.messages import Forward, PrePrepare, Report
-from ostraka.consensus.pbft.requests import WINDOW, ExecutedBatches
 from ostraka.consensus.pbft.roles import Primary
+from ostraka.consensus.pbft.state import WINDOW, ExecutedBatches
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Why
 from ostraka.model.events import Propose, Read, SaveFailed

@@ -9,7 +9,7 @@ import pytest
 from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.messages import Commit, Forward, HardState, Prepare, Report, ViewChange
-from ostraka.consensus.pbft.requests import ExecutedBatches
+from ostraka.consensus.pbft.state import ExecutedBatches
 from ostraka.consensus.raft.messages import Installed
 from ostraka.errors import Corruption
 from ostraka.model.effects import Commit as Done

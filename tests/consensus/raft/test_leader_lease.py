@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ostraka.consensus.clock_drift import outlasting
 from ostraka.consensus.raft.messages import (
     Append,
     Appended,
@@ -14,6 +13,7 @@ from ostraka.consensus.raft.messages import (
     Vote,
 )
 from ostraka.consensus.raft.roles import Leader
+from ostraka.consensus.shared.clock_drift import outlasting
 from ostraka.model.effects import FetchSnapshot, ReadAt, Save
 from ostraka.model.events import Read, Receive, Saved, SnapshotFetched, SnapshotInstalled, TransferLeadership, Wake
 from ostraka.model.ids import MILLISECOND, ORIGIN, SECOND, Position

@@ -139,7 +139,7 @@ def test_a_new_voter_learns_before_it_votes() -> None:
 
 
 def test_a_learner_that_lags_is_not_promoted_by_command() -> None:
-    """The request is refused at once, as in etcd. Raft does the same. (consensus/membership_change.py)"""
+    """The request is refused at once, as in etcd. Raft does the same. (consensus/shared/membership_change.py)"""
     s = scene(3, spare=1)
     s.elect(1)
     until_done(s, s.change(1, 1, 2, 3, "learning", 4))

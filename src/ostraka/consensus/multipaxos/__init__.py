@@ -3,9 +3,9 @@
 Follows:  Lamport, "Paxos Made Simple" (2001); van Renesse and Altinbuken, "Paxos Made Moderately Complex" (2015, PMMC);
           Chandra, Griesemer and Redstone, "Paxos Made Live" (2007).
 
-Read in this order: messages, log, roles, membership (α), proposals, election (phase 1), replication (phase 2), reads,
-leader_lease, log_compaction, reconfiguration, leadership_transfer, restore, log_recovery, deferral, and replica, which
-holds the state and handles events in `step`. The invariants are in invariants.
+Read in this order: messages, log, roles, replica (the state), membership (α), proposals, election (phase 1),
+replication (phase 2), reads, leader_lease, log_compaction, reconfiguration, leadership_transfer, restore, log_recovery,
+deferral, and engine, which handles events in `step`. The invariants are in invariants.
 """
 
 from __future__ import annotations

@@ -7,15 +7,13 @@ Evidence: tests/consensus/test_deferral.py: a replica that handles such an event
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ostraka.consensus.multipaxos import membership, proposals
 from ostraka.consensus.multipaxos.messages import Accepted
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader
 from ostraka.model.events import Event, Receive, Saved
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def can_wait(replica: Replica, event: Event) -> bool:

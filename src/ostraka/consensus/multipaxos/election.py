@@ -15,11 +15,8 @@ Evidence: tests/consensus/multipaxos/test_election.py, tests/stories/multipaxos/
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from ostraka.consensus.batching import BatchQueue
-from ostraka.consensus.clock_drift import with_slower_members
-from ostraka.consensus.leadership_transfer import abandon_if_expired
 from ostraka.consensus.multipaxos import leader_lease, membership, proposals
 from ostraka.consensus.multipaxos.messages import (
     Ballot,
@@ -32,14 +29,14 @@ from ostraka.consensus.multipaxos.messages import (
     Slot,
     Support,
 )
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Candidate, Canvasser, Follower, Leader, Progress
 from ostraka.consensus.quorum import reached
+from ostraka.consensus.shared.clock_drift import with_slower_members
+from ostraka.consensus.shared.leadership_transfer import abandon_if_expired
 from ostraka.model.effects import Send
 from ostraka.model.events import ForgetLeader, StoodStill
 from ostraka.model.ids import Instant, NodeId, SaveToken
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def has_live_leader(replica: Replica) -> bool:

@@ -13,10 +13,10 @@ must run after every call of `step`.
 from __future__ import annotations
 
 from typing import Protocol
-from weakref import WeakKeyDictionary
 
 from ostraka.consensus.multipaxos.messages import Ballot, Slot
 from ostraka.consensus.multipaxos.replica import Replica
+from ostraka.consensus.shared.per_life import PerLife
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry
 
@@ -31,7 +31,7 @@ class NothingGoesBack:
     """Until a restart, the promise and the chosen, delivered and applied slots never decrease. (PMMC, A1)"""
 
     def __init__(self) -> None:
-        self.seen: WeakKeyDictionary[Replica, tuple[Ballot, Slot, Slot, Slot]] = WeakKeyDictionary()
+        self.seen: PerLife[tuple[Ballot, Slot, Slot, Slot]] = PerLife()
 
     def observe(self, replica: Replica) -> None:
         now = (replica.promised, replica.chosen, replica.delivered, replica.applied)
@@ -52,7 +52,7 @@ class OnePromiseOfALife:
         self.kept: dict[NodeId, Ballot] = {}
 
     def observe(self, replica: Replica) -> None:
-        if not replica.promise_save:  # The promise is durable, so it may have been sent.
+        if not replica.hard_state_save:  # The promise is durable, so it may have been sent.
             before = self.kept.setdefault(replica.id, replica.promised)
             assert before <= replica.promised, f"n{replica.id} promised {before}, and after a crash {replica.promised}"
             self.kept[replica.id] = replica.promised
@@ -78,7 +78,7 @@ class OneValueChosen:
 
     def __init__(self) -> None:
         self.chosen: dict[Slot, tuple[NodeId, Entry]] = {}
-        self.upto: WeakKeyDictionary[Replica, Slot] = WeakKeyDictionary()
+        self.upto: PerLife[Slot] = PerLife()
 
     def observe(self, replica: Replica) -> None:
         done = self.upto.get(replica, replica.log.base)

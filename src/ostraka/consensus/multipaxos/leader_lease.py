@@ -31,27 +31,11 @@ proposed at instant T. Let N lead a higher ballot.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
-
-from ostraka.consensus.clock_drift import outlasting
 from ostraka.consensus.multipaxos import membership, proposals
-from ostraka.consensus.multipaxos.messages import Ballot, Slot
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader
+from ostraka.consensus.shared.clock_drift import outlasting
 from ostraka.model.ids import Duration, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
-
-
-@dataclass(slots=True)
-class Leases:
-    """The facts from which an acceptor knows when all leases of leaders have ended."""
-
-    longest: Duration  # The longest lease that a leader may derive from a value accepted here. Saved in `HardState`.
-    until: Instant  # The end of the last lease that a leader may derive from a value accepted here.
-    # The ballot of the leader that transferred leadership to this replica, and the last slot whose lease it gave up.
-    given_up: tuple[Ballot, Slot] | None = None
 
 
 def accepted(replica: Replica, lease: Duration) -> None:

@@ -8,16 +8,12 @@ Evidence: tests/consensus/multipaxos/test_leadership_transfer.py, tests/consensu
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus.leadership_transfer import Transfer
 from ostraka.consensus.multipaxos import election, leader_lease, proposals
 from ostraka.consensus.multipaxos.messages import PriorityClaim, TakeOver
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader
+from ostraka.consensus.shared.state import Transfer
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def claim_priority(replica: Replica, role: Follower) -> None:

@@ -12,19 +12,15 @@ Evidence: tests/stories/multipaxos/test_slots.py,
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus import log_recovery
 from ostraka.consensus.multipaxos import membership
 from ostraka.consensus.multipaxos.messages import Accepted, Installed, Schedule, Slot, SnapshotOffer
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader, Stopped
+from ostraka.consensus.shared import log_recovery
 from ostraka.model.effects import Compact, FetchSnapshot, InstallSnapshot, TakeSnapshot
 from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotTaken
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Members, SnapshotMeta
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def on_applied(replica: Replica, event: Applied) -> None:
@@ -95,7 +91,7 @@ def proceed(replica: Replica) -> None:
     The end of the chosen prefix is recorded before slots are removed. So if the state machine's table is lost, the
     replica finds at its restart that slots are missing.
     """
-    if replica.states.forget and not replica.promise_save:
+    if replica.states.forget and not replica.hard_state_save:
         replica.log.forget(replica.states.forget)
         replica.states.forget = 0
         replica.effects.append(Compact(replica.log.first))

@@ -22,18 +22,14 @@ ballot *u* before the damage. The value may be chosen with R's acceptance, so it
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus import log_recovery
-from ostraka.consensus.log_recovery import LogRecovery
 from ostraka.consensus.multipaxos import membership, proposals
 from ostraka.consensus.multipaxos.messages import Accepted, AnnounceLogRecovery, Goal
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader, Progress, Stopped
+from ostraka.consensus.shared import log_recovery
+from ostraka.consensus.shared.state import LogRecovery
 from ostraka.model.events import LogLost
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def on_log_lost(replica: Replica, event: LogLost) -> None:

@@ -41,9 +41,6 @@ ALPHA: Final = 32
 must be equal on all members."""
 
 
-NONVOTER_TIMEOUT_FACTOR: Final = 4
-"""A replica that is not a voter waits this many times as long before it canvasses."""
-
 # These functions return configurations, and evaluate their quorums.
 
 

@@ -8,16 +8,12 @@ Evidence: tests/consensus/multipaxos/test_replication.py.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ostraka.consensus.multipaxos import membership
 from ostraka.consensus.multipaxos.messages import PValue
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader, Proposal
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Entry
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def is_settled(replica: Replica, role: Leader) -> bool:

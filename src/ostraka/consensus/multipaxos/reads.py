@@ -13,16 +13,13 @@ A round is one exchange of heartbeats that confirms the leader.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from ostraka.consensus.multipaxos import leader_lease, membership, proposals
 from ostraka.consensus.multipaxos.messages import AskRead, ReadAnswer, Slot
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader
 from ostraka.consensus.quorum import reached
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def ask(replica: Replica, number: int) -> None:

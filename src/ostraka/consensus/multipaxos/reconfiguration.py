@@ -8,26 +8,22 @@ Evidence: tests/stories/multipaxos/test_members.py, tests/consensus/test_engine_
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus import leadership_transfer
-from ostraka.consensus.membership_change import (
+from ostraka.consensus.multipaxos import membership, proposals
+from ostraka.consensus.multipaxos.messages import Slot
+from ostraka.consensus.multipaxos.replica import Replica
+from ostraka.consensus.multipaxos.roles import Leader
+from ostraka.consensus.shared import leadership_transfer
+from ostraka.consensus.shared.membership_change import (
     MAX_CATCH_UP_ROUNDS,
     SILENCE_TIMEOUTS,
-    MembershipChange,
     finish_change,
     lags,
     normalized,
     well_formed,
 )
-from ostraka.consensus.multipaxos import membership, proposals
-from ostraka.consensus.multipaxos.messages import Slot
-from ostraka.consensus.multipaxos.roles import Leader
+from ostraka.consensus.shared.state import MembershipChange
 from ostraka.model.effects import Why
 from ostraka.model.requests import Entry, Kind, Members
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 
 def start_change(replica: Replica, role: Leader, change: MembershipChange, base: Members | None) -> Why | None:
@@ -59,7 +55,7 @@ def is_known(replica: Replica, role: Leader, first: Slot) -> bool:
     `Replica.send_now`)
     """
     known = {peer for peer, progress in role.progress.items() if progress.chosen + 1 >= first}
-    if not replica.promise_save:
+    if not replica.hard_state_save:
         known.add(replica.id)
     return membership.phase2(replica, first)(known)
 

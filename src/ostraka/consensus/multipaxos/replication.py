@@ -13,13 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from ostraka.consensus import first_election
 from ostraka.consensus.batching import RESEND_BYTES
-from ostraka.consensus.log_recovery import life
 from ostraka.consensus.multipaxos import (
     election,
     leader_lease,
@@ -38,14 +36,14 @@ from ostraka.consensus.multipaxos.messages import (
     PValue,
     Slot,
 )
+from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader
+from ostraka.consensus.shared import first_election
+from ostraka.consensus.shared.log_recovery import life
 from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp
 from ostraka.model.ids import Duration, NodeId
 from ostraka.model.requests import Entry, Kind
-
-if TYPE_CHECKING:
-    from ostraka.consensus.multipaxos.replica import Replica
 
 MAX_SLOTS_PER_ANSWER: Final = 1000
 """Maximum number of slots in one answer to Learn."""

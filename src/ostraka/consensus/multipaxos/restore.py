@@ -31,11 +31,11 @@ from collections.abc import Sequence
 
 import msgspec
 
-from ostraka.consensus import log_recovery
 from ostraka.consensus.multipaxos import membership
+from ostraka.consensus.multipaxos.engine import MultiPaxosEngine
 from ostraka.consensus.multipaxos.log import Log
 from ostraka.consensus.multipaxos.messages import NONE, HardState, Installed, PValue, Slot, Voted
-from ostraka.consensus.multipaxos.replica import Replica
+from ostraka.consensus.shared import log_recovery
 from ostraka.errors import Corruption, MissingEntries
 from ostraka.model.effects import Record
 from ostraka.model.engine import Settings, Sign
@@ -52,7 +52,7 @@ def restore(
     applied: SnapshotMeta,
     now: Instant,
     recovering_log: bool = False,
-) -> Replica:
+) -> MultiPaxosEngine:
     """Rebuild a replica from its saved records. Raises `MissingEntries` if the log lacks needed slots."""
     hard, pvalues = replay(records)
     recovering_log = recovering_log or hard.recovering_log
@@ -71,7 +71,8 @@ def restore(
                 "was chosen: the entries between are missing"
             )
     hard = HardState(hard.promised, hard.schedule or ((0, applied.members),), chosen, hard.lease)
-    replica = Replica(own_id, settings, dice, applied, hard, log, now)
+    replica = MultiPaxosEngine(own_id, settings, dice, applied, hard, log, now)
+    membership.take_effect(replica)
     if recovering_log:
         log_recovery.begin(replica)
     replica.reset_election_timer()

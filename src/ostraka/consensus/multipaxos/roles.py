@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import ClassVar
 
 from ostraka.consensus.batching import BatchQueue
-from ostraka.consensus.membership_change import MembershipChange
 from ostraka.consensus.multipaxos.messages import Ballot, Promise, PValue, Slot
+from ostraka.consensus.shared.state import MembershipChange
 from ostraka.model.ids import ClusterTime, Instant, NodeId, SaveToken
 from ostraka.model.requests import Entry
 

@@ -5,9 +5,9 @@ The code is written to be read beside its papers.
 Follows:  Castro and Liskov, "Practical Byzantine Fault Tolerance" (OSDI '99), and "Practical Byzantine Fault Tolerance
           and Proactive Recovery" (TOCS '02).
 
-Read in this order: messages, membership, certificates, log, roles, requests, agreement (the three phases), execution,
-proposals, view_change, checkpoint, retransmission, reconfiguration, restore, and replica. The last one has the state of
-a replica, and its method `step`, which calls the others. The safety properties are in invariants.
+Read in this order: messages, membership, certificates, log, roles, state, replica, requests, agreement (the three
+phases), execution, proposals, view_change, checkpoint, retransmission, reconfiguration, restore, and engine, which
+handles events in `step`. The safety properties are in invariants.
 """
 
 from __future__ import annotations

@@ -9,8 +9,6 @@ Evidence: tests/consensus/pbft/test_agreement.py, tests/consensus/test_engine_co
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ostraka.consensus.pbft import membership
 from ostraka.consensus.pbft.certificates import Equivocation, Kind, digest_of, no_op, prove, statement
 from ostraka.consensus.pbft.log import Slot
@@ -26,15 +24,12 @@ from ostraka.consensus.pbft.messages import (
     Signatures,
     Vote,
 )
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Primary
 from ostraka.model import effects
 from ostraka.model.ids import ClusterTime, Index, NodeId
 from ostraka.model.requests import Entry
 from ostraka.model.requests import Kind as EntryKind
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
-
 
 # The primary.
 
@@ -131,7 +126,7 @@ def is_acceptable(replica: Replica, entry: Entry) -> bool:
         case EntryKind.REQUESTS:
             return bool(entry.batches) and entry.members is None
         case EntryKind.MEMBERS:
-            return entry.members is not None and membership.is_acceptable(replica, entry.members)
+            return entry.members is not None and membership.is_acceptable(entry.members, replica.configuration.members)
         case EntryKind.NOOP:
             return not entry.batches and entry.members is None
 

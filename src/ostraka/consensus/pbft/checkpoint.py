@@ -12,39 +12,24 @@ Evidence: tests/consensus/pbft/test_checkpoint.py, tests/consensus/test_engine_c
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.pbft import agreement, reconfiguration, requests
 from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
 from ostraka.consensus.pbft.messages import Certified, Checkpoint, Checkpointed, SnapshotOffer, Stable
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Stopped
+from ostraka.consensus.pbft.state import (
+    ExecutedBatches,
+)
 from ostraka.errors import Corruption
 from ostraka.model.effects import Compact, FetchSnapshot, InstallSnapshot
 from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotReleased, SnapshotTaken
-from ostraka.model.ids import Index, NodeId, SaveToken
+from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Entry, SnapshotMeta
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
 
 MAX_UNSTABLE_CHECKPOINTS: Final = 4
 """Number of unstable checkpoints that are kept for each member."""
-
-
-@dataclass(slots=True)
-class States:
-    """This replica's checkpoints and snapshots, the members' votes on checkpoints, and the transfer of snapshots."""
-
-    own: dict[Index, SnapshotMeta] = field(default_factory=dict)  # Checkpoints that this replica has taken.
-    held: Index = 0  # Index of the snapshot that peers can pull from this replica; 0: none.
-    votes: dict[Index, dict[NodeId, Checkpoint]] = field(default_factory=dict)  # Votes on unstable checkpoints.
-    saving: tuple[SaveToken, Checkpoint] | None = None  # This replica's vote while it is being saved.
-    fetching: tuple[Certified, ...] = ()  # The states of an offer. The last one is being pulled.
-    certain: bool = True  # True if a quorum has signed the state that is being pulled. False: only f + 1 members.
-    fetches: int = 0  # Number of failed pulls. It selects the next source.
-    installing: tuple[Certified, ...] | None = None  # The states of an offer. The last one is being installed.
-    install_after: SaveToken = 0  # The save that must be durable before the installation begins.
 
 
 # Taking checkpoints.
@@ -284,7 +269,7 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     replica.executed = replica.applied = replica.flushed = meta.index
     replica.last_epoch, replica.last_stamp = meta.epoch, meta.stamp
     agreement.correct_clock(replica)
-    replica.executed_batches = requests.ExecutedBatches(meta.ledger)
+    replica.executed_batches = ExecutedBatches(meta.ledger)
     for number in [
         number
         for number, each in replica.own_requests.open.items()

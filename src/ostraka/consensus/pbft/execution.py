@@ -8,17 +8,13 @@ Evidence: tests/consensus/pbft/test_agreement.py, tests/consensus/test_engine_co
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from ostraka.consensus.pbft import agreement, checkpoint, requests
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.model import effects
 from ostraka.model.requests import Entry
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
 
 
 def execute(replica: Replica) -> None:

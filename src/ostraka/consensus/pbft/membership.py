@@ -8,16 +8,13 @@ Evidence: tests/consensus/pbft/test_membership.py, tests/consensus/test_engine_c
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.pbft.messages import View
 from ostraka.consensus.quorum import Quorum, byzantine, weak
 from ostraka.model.effects import Why
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Members, SnapshotMeta
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
 
 VIEWS_PER_CONFIGURATION: Final = 1_000_000_000
 """Number of views that each configuration may use: the third configuration begins with view 2,000,000,000."""
@@ -94,7 +91,6 @@ def objection(members: Members, now: Members) -> Why | None:
     return None
 
 
-def is_acceptable(replica: Replica, members: Members) -> bool:
+def is_acceptable(members: Members, now: Members) -> bool:
     """True if these members can replace the present ones, and differ from them."""
-    now = replica.configuration.members
     return objection(members, now) is None and not same(members, now)

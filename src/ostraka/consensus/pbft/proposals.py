@@ -7,16 +7,12 @@ Evidence: tests/consensus/pbft/test_agreement.py, tests/consensus/pbft/test_chec
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ostraka.consensus.batching import FULL_ENTRY_BYTES
-from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration, retransmission
+from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Batch, Entry, Kind
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
 
 
 def propose_due(replica: Replica, role: Primary) -> None:
@@ -76,7 +72,5 @@ def needs_filler(replica: Replica, role: Primary) -> bool:
     # an earlier configuration.
     forgotten = max(replica.log.base, replica.configuration.since)
     return any(
-        replica.reports.latest[node].executed < forgotten
-        for node in retransmission.alive(replica)
-        if node in replica.reports.latest
+        replica.reports.latest[node].executed < forgotten for node in replica.alive() if node in replica.reports.latest
     )

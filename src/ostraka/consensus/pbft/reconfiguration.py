@@ -12,33 +12,23 @@ Evidence: tests/consensus/pbft/test_membership.py, tests/consensus/test_engine_c
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.pbft import agreement, certificates, membership, requests
 from ostraka.consensus.pbft.membership import objection, same, with_keys
 from ostraka.consensus.pbft.messages import Certified, ChangeRequest, Signatures
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Primary, Stopped
+from ostraka.consensus.pbft.state import (
+    OwnChange,
+)
 from ostraka.model.effects import Done, Lost, MembersActive, Rejected, Why
 from ostraka.model.events import ChangeMembers
-from ostraka.model.ids import Instant, NodeId, Token
+from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind, Members
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
-
 
 CHANGE_TIMEOUTS: Final = 60
 """Time that a change waits for f + 1 equal requests and for new voters to catch up, in election timeouts."""
-
-
-@dataclass(slots=True)
-class OwnChange:
-    """The change that this node's operator has requested."""
-
-    token: Token
-    members: Members
-    expires: Instant
 
 
 # Requests for a change.
@@ -113,7 +103,11 @@ def agreed_change(replica: Replica) -> tuple[Members, Signatures] | None:
         )
         joining = {*members.voters} - {*replica.configuration.members.voters}
         enough = replica.configuration.weak({node for node, _ in seals})
-        if enough and membership.is_acceptable(replica, members) and has_caught_up(replica, joining):
+        if (
+            enough
+            and membership.is_acceptable(members, replica.configuration.members)
+            and has_caught_up(replica, joining)
+        ):
             return members, seals
     return None
 

@@ -1,4 +1,4 @@
-"""Requests: their way from the callers to the primary, and the record of executed batches.
+"""Requests: their way from the callers to the primary.
 
 Follows:  Castro and Liskov, OSDI '99, §4.1 (clients), §4.5.2 (timers); TOCS '02, §5.5 (request queues).
 Words:    here the paper's client is a node, which acts for its callers. The node signs ("seals") batches of their
@@ -13,24 +13,21 @@ Evidence: tests/consensus/pbft/test_requests.py, tests/consensus/test_engine_con
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
-
-import msgspec
+from typing import Final
 
 from ostraka.consensus.batching import FULL_ENTRY_BYTES, RESEND_BYTES
 from ostraka.consensus.pbft.certificates import seal_of
 from ostraka.consensus.pbft.messages import Forward
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import BatchId, Changing, Primary
+from ostraka.consensus.pbft.state import (
+    WINDOW,
+    OpenBatch,
+    OwnRequests,
+)
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Why
 from ostraka.model.ids import Instant, NodeId, Token
 from ostraka.model.requests import Batch, Entry, Request, pack
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
-
-WINDOW: Final = 64
-"""Maximum number of open batches of one node. This number is part of the protocol: it must never change."""
 
 LIFE_STEP_BITS: Final = 24
 """The number of a life exceeds that of the previous one by a random number with this many bits."""
@@ -39,85 +36,7 @@ REPLY_TIMEOUTS: Final = 5
 """Number of election timeouts after which a caller gets an unknown outcome. The node still repeats the batch."""
 
 
-# Executed batches.
-
-
-class Account(msgspec.Struct, array_like=True):
-    """The executed batches of one node since its last start: all numbers up to `floor`, and the numbers in `above`."""
-
-    life: int  # Rises with each start of the node.
-    floor: int = 0
-    above: list[int] = []  # Ascending.
-
-
-class ExecutedBatches:
-    """The executed batches of all nodes, as replicated state. So each batch is executed only once. (OSDI '99 §4.1)"""
-
-    def __init__(self, data: bytes = b"") -> None:
-        """`data`: a result of `encode`."""
-        self._accounts: dict[NodeId, Account] = _decode(data) if data else {}
-
-    def life_of(self, node: NodeId) -> int:
-        """The last life in which a batch of this node was executed; 0: there is none."""
-        account = self._accounts.get(node)
-        return 0 if account is None else account.life
-
-    def is_settled(self, batch: Batch) -> bool:
-        """True if the batch has been executed, or can no longer be executed."""
-        account = self._accounts.get(batch.origin)
-        if account is None or batch.life > account.life:
-            return False
-        return batch.life < account.life or batch.number <= account.floor or batch.number in account.above
-
-    def is_due(self, batch: Batch) -> bool:
-        """True if the batch may be executed: it is new, and within its node's window."""
-        account = self._accounts.get(batch.origin)
-        floor = 0 if account is None or batch.life > account.life else account.floor
-        return not self.is_settled(batch) and floor < batch.number <= floor + WINDOW
-
-    def settle(self, batch: Batch) -> None:
-        """Record the batch as executed."""
-        account = self._accounts.get(batch.origin)
-        if account is None or account.life < batch.life:
-            account = self._accounts[batch.origin] = Account(batch.life)
-        account.above = sorted([*account.above, batch.number])
-        while account.above and account.above[0] == account.floor + 1:
-            account.floor = account.above.pop(0)
-
-    def encode(self) -> bytes:
-        """The encoded record; the same bytes on all replicas with the same state."""
-        return _encode(dict(sorted(self._accounts.items())))
-
-
-_encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(dict[NodeId, Account]).decode
-
-
 # Requests of this node's callers.
-
-
-@dataclass(slots=True)
-class OpenBatch:
-    """A batch of this node that has not been executed."""
-
-    forward: Forward
-    tokens: tuple[Token, ...]
-    reads: tuple[Token, ...]
-    expires: Instant
-    again_at: Instant  # Time at which the batch is sent to all members.
-
-
-@dataclass(slots=True)
-class OwnRequests:
-    """Requests and reads of this node's callers."""
-
-    incoming: list[tuple[Token, Request]] = field(default_factory=list)  # Requests that are in no batch yet.
-    reading: list[Token] = field(default_factory=list)  # Reads that are in no batch yet.
-    since: Instant = 0  # Arrival of the first request or read that is in no batch yet.
-    size: int = 0  # Bytes of new requests and open batches.
-    open: dict[int, OpenBatch] = field(default_factory=dict)  # Open batches, by number.
-    numbers: int = 0  # The number of the last batch.
-    sealed_at: Instant = 0  # Time at which the last batch was made.
 
 
 def on_propose(replica: Replica, requests: tuple[tuple[Token, Request], ...]) -> None:
@@ -297,15 +216,6 @@ def deadlines(replica: Replica) -> list[Instant]:
 
 
 # Requests that all members expect to be ordered.
-
-
-@dataclass(slots=True)
-class ExpectedRequests:
-    """Batches that the primary should order."""
-
-    forwards: dict[BatchId, Forward] = field(default_factory=dict)  # The batches, in order of arrival.
-    timed: BatchId | None = None  # The oldest batch. The primary must order it within the view timeout.
-    since: Instant = 0  # The start of the view timeout for the batch `timed`.
 
 
 def on_forward(replica: Replica, sender: NodeId, forward: Forward) -> None:

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 
 from ostraka.consensus.pbft import checkpoint, view_change
 from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
+from ostraka.consensus.pbft.engine import PbftEngine
 from ostraka.consensus.pbft.log import Log, Slot
 from ostraka.consensus.pbft.messages import (
     Accepted,
@@ -53,7 +54,7 @@ def restore(
     applied: SnapshotMeta,
     now: Instant,
     recovering_log: bool = False,
-) -> Replica:
+) -> PbftEngine:
     """Restore a replica. Raises `Corruption` if the records don't fit the state."""
     assert not recovering_log, "only an engine that can is asked to"
     state = next((record for record in reversed(records) if isinstance(record, HardState)), None)
@@ -65,7 +66,7 @@ def restore(
     life = state.life + 1 + (0 if first_life else dice.getrandbits(LIFE_STEP_BITS))
     state = HardState(state.view, state.active, state.change, life, state.states, state.stable)
     log, own = replay(records, min(applied.index, state.stable.index))
-    replica = Replica(own_id, settings, sign, applied, state, log, now)
+    replica = PbftEngine(own_id, settings, sign, applied, state, log, now)
     replica.states.own = own
     replica.save_state()
     if first_life and replica.leader == own_id:

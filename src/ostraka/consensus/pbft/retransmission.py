@@ -9,59 +9,29 @@ Evidence: tests/consensus/pbft/test_retransmission.py, tests/consensus/test_engi
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final
 
 from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration, view_change
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.log import Slot
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
-from ostraka.consensus.pbft.messages import AskEntries, Decided, Digest, Entries, PrePrepare, Report, View
+from ostraka.consensus.pbft.messages import AskEntries, Decided, Digest, Entries, PrePrepare, Report
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Changing, Primary
+from ostraka.consensus.pbft.state import (
+    SentEntries,
+)
 from ostraka.model.events import Message
-from ostraka.model.ids import Index, Instant, NodeId
+from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Entry
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
 
 MAX_RESENT_INDEXES: Final = 16
 """Maximum number of indexes whose votes are sent again after one report."""
 
 MAX_REQUESTED_ENTRIES: Final = 100
 """Maximum number of entries in one request for missing entries."""
-
-
-class SentEntries(NamedTuple):
-    """Describes the decided entries that were sent to a peer: those after `after`, up to `upto`, at the time `at`."""
-
-    after: Index
-    upto: Index
-    at: Instant
-
-
-@dataclass(slots=True)
-class Reports:
-    """The latest reports of all peers, and data about this replica's own reports."""
-
-    due: Instant  # Time of the next report.
-    latest: dict[NodeId, Report] = field(default_factory=dict)
-    # Each peer has the time of its last report here, or the time of its addition if it has not sent a report yet.
-    heard: dict[NodeId, Instant] = field(default_factory=dict)
-    leading: NodeId = 0  # The leader that was last reported to the callers: see the function `leading`.
-    suspected: View = -1  # The last view whose primary this replica has suspected, even briefly.
-    executed: Index = -1  # The value of `Replica.executed` at the last heartbeat.
-    before: Index = -1  # The value of `Replica.executed` at the second to last heartbeat.
-    lacks: bool = False  # True if this replica should check for missing entries, and request them.
-    helper: NodeId = 0  # The peer that has sent decided entries and may have more of them; 0: none.
-    helped_upto: Index = 0  # The index of the last entry that `helper` has sent.
-    sent: dict[NodeId, SentEntries] = field(default_factory=dict)  # The last decided entries sent to each peer.
-
-    def expect(self, peers: tuple[NodeId, ...], now: Instant) -> None:
-        """Set the peers, and give new ones time for their first report."""
-        self.heard = {node: self.heard.get(node, now) for node in peers}
 
 
 def send_report(replica: Replica) -> None:
@@ -72,7 +42,7 @@ def send_report(replica: Replica) -> None:
         if replica.peers:
             replica.send_now(replica.peers, ours(replica))
         replica.reports.lacks = True
-        if leading(replica) != replica.reports.leading:
+        if replica.leading() != replica.reports.leading:
             replica.become(replica.role)
         if replica.own_change is not None:
             reconfiguration.send_change_request(replica, replica.own_change)
@@ -84,29 +54,6 @@ def send_report(replica: Replica) -> None:
         wanted = missing(replica)
         if wanted and replica.peers:
             replica.send_now(replica.peers, AskEntries(wanted))
-
-
-def alive(replica: Replica) -> list[NodeId]:
-    """Peers whose last report is not older than an election timeout."""
-    since = replica.now - replica.settings.election_timeout
-    return [node for node, heard in replica.reports.heard.items() if heard >= since]
-
-
-def leading(replica: Replica) -> NodeId:
-    """The primary of the view in which a quorum is active; 0 if there is none, or if no quorum is reachable.
-
-    If this replica is the only one that has left the view, it still gets decided entries, and forwards requests.
-    """
-    there = alive(replica)
-    if not replica.configuration.quorum({replica.id, *there}):
-        return 0
-    if replica.takes_part:
-        return replica.leader
-    heard = [(node, replica.reports.latest[node]) for node in there if node in replica.reports.latest]
-    for view in sorted({report.view for _, report in heard}):
-        if replica.configuration.quorum({node for node, report in heard if report.active and report.view == view}):
-            return replica.configuration.primary(view)
-    return 0
 
 
 def ours(replica: Replica) -> Report:

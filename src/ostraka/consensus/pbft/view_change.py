@@ -14,18 +14,15 @@ Evidence: tests/consensus/pbft/test_view_change.py, tests/consensus/test_engine_
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.pbft import agreement, checkpoint, requests
 from ostraka.consensus.pbft.certificates import Kind, change_of, digest_of, no_op, opening_of, statement
 from ostraka.consensus.pbft.messages import Accepted, Digest, NewView, Prepared, Stable, View, ViewChange
+from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Changing, Primary
 from ostraka.model.events import StoodStill
 from ostraka.model.ids import Index, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.pbft.replica import Replica
-
 
 MAX_VIEW_TIMEOUTS: Final = 32
 """Maximum view timeout, in election timeouts."""

@@ -3,10 +3,10 @@
 Follows:  Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (extended version, 2014), and
           Ongaro's thesis, "Consensus: Bridging Theory and Practice" (2014).
 
-Read in this order: messages, roles, log, new_entries, election (§5.2), replication (§5.3, §5.4), reads (thesis §6.4),
-leader_lease, log_compaction (§7), log_cache, membership (§6), leadership_transfer, restore, log_recovery, deferral,
-delayed_followers, and replica, which holds the state and handles events in `step`. The invariants of Figure 3 are in
-invariants. Clients' requests (§8) are in `consensus.pending_requests` and `consensus.forwarding`.
+Read in this order: messages, roles, log, replica (the state), new_entries, election (§5.2), replication (§5.3, §5.4),
+reads (thesis §6.4), leader_lease, log_compaction (§7), log_cache, membership (§6), leadership_transfer, restore,
+log_recovery, deferral, delayed_followers, and engine, which handles events in `step`. The invariants of Figure 3 are in
+invariants. Clients' requests (§8) are in `consensus.pending_requests` and `consensus.shared.forwarding`.
 """
 
 from __future__ import annotations

@@ -10,14 +10,12 @@ A deferred event is handled together with the next event that can't wait: at the
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ostraka.consensus.raft.messages import Appended
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader
 from ostraka.model.events import Event, Receive, Saved
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def can_wait(replica: Replica, event: Event) -> bool:

@@ -18,13 +18,9 @@ So an entry is delayed by at most the sum of these two settings. Each setting is
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader, Progress
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def on_client_of(replica: Replica, role: Leader, node: NodeId) -> None:

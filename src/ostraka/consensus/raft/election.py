@@ -8,11 +8,7 @@ Evidence: tests/consensus/raft/test_election.py, invariants.ElectionSafety.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ostraka.consensus.batching import BatchQueue
-from ostraka.consensus.clock_drift import with_slower_members
-from ostraka.consensus.leadership_transfer import abandon_if_expired
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.raft import leader_lease, new_entries
 from ostraka.consensus.raft.messages import (
@@ -21,13 +17,13 @@ from ostraka.consensus.raft.messages import (
     RequestVote,
     Vote,
 )
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Candidate, Follower, Leader, PreCandidate, Progress
+from ostraka.consensus.shared.clock_drift import with_slower_members
+from ostraka.consensus.shared.leadership_transfer import abandon_if_expired
 from ostraka.model.effects import Send
 from ostraka.model.events import ForgetLeader, StoodStill
 from ostraka.model.ids import Instant, NodeId, SaveToken
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def has_live_leader(replica: Replica) -> bool:

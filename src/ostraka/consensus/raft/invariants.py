@@ -16,39 +16,21 @@ They must run after every call of `step`: otherwise an entry could be appended a
 from __future__ import annotations
 
 from itertools import pairwise
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Term
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
+from ostraka.consensus.shared.per_life import PerLife
 from ostraka.model.ids import Index, NodeId, Position
 from ostraka.model.requests import Entry, Members
-
-T = TypeVar("T")
 
 
 class Invariant(Protocol):
     """A check that raises AssertionError, naming the replicas, when its invariant does not hold."""
 
     def observe(self, replica: Replica) -> None: ...
-
-
-class PerLife(Generic[T]):
-    """One value for each node, which is dropped when the node restarts with a new replica object."""
-
-    def __init__(self) -> None:
-        self._kept: dict[NodeId, tuple[Replica, T]] = {}
-
-    def get(self, replica: Replica, default: T) -> T:
-        kept = self._kept.get(replica.id)
-        return default if kept is None or kept[0] is not replica else kept[1]
-
-    def __setitem__(self, replica: Replica, value: T) -> None:
-        self._kept[replica.id] = (replica, value)
-
-    def forget(self, replica: Replica) -> None:
-        self._kept.pop(replica.id, None)
 
 
 class TermsAndCommitNeverGoBack:

@@ -37,26 +37,11 @@ state at the last of these indexes or a later one, and takes effect between requ
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
-
-from ostraka.consensus.clock_drift import outlasting
 from ostraka.consensus.raft.messages import TimeoutNow
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
-from ostraka.model.ids import Duration, Instant, Position
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
-
-
-@dataclass(slots=True)
-class Leases:
-    """The facts from which a replica knows when all leases of other leaders have ended."""
-
-    log_grew_at: Instant  # The time when the log last grew, or of the restart if that was later.
-    longest: Duration = 0  # The longest lease that an entry of the log can give. It is saved in `HardState`.
-    # The leader that transferred leadership to this replica has given up its leases from entries up to this position.
-    given_up: Position | None = None
+from ostraka.consensus.shared.clock_drift import outlasting
+from ostraka.model.ids import Duration, Instant
 
 
 def earliest_commit(replica: Replica) -> Instant:

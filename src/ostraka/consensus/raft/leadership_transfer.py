@@ -15,16 +15,12 @@ before it sends TimeoutNow (see leader_lease.py).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus.leadership_transfer import Transfer
 from ostraka.consensus.raft import election, leader_lease
 from ostraka.consensus.raft.messages import PriorityClaim, TimeoutNow
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader
+from ostraka.consensus.shared.state import Transfer
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def claim_priority(replica: Replica, role: Follower) -> None:

@@ -14,14 +14,12 @@ by a truncation. Checksums of the write-ahead log protect its bytes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
 from ostraka.model.effects import Load
 from ostraka.model.ids import Index, NodeId, Token
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 LOAD_BYTES: Final = 1 << 20
 """Maximum size of one load, in bytes. All other work waits while the driver reads and verifies the entries."""

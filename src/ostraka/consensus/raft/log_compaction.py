@@ -10,20 +10,16 @@ A snapshot's `meta` has the paper's lastIncludedIndex and lastIncludedTerm, and 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus import log_recovery
-from ostraka.consensus.raft import delayed_followers, leader_lease, membership
+from ostraka.consensus.raft import delayed_followers, leader_lease
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Appended, Installed, SnapshotOffer
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader, Stopped
+from ostraka.consensus.shared import log_recovery
 from ostraka.model.effects import Compact, FetchSnapshot, InstallSnapshot, TakeSnapshot
 from ostraka.model.engine import Settings
 from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled, SnapshotTaken
 from ostraka.model.ids import Index, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def on_applied(replica: Replica, event: Applied) -> None:
@@ -34,8 +30,8 @@ def on_applied(replica: Replica, event: Applied) -> None:
         return
     settings = replica.settings
     upto = compactable(replica.log, replica.flushed, settings)
-    if replica.leading is not None and upto > replica.log.base.index:
-        for progress in replica.leading.progress.values():
+    if isinstance(replica.role, Leader) and upto > replica.log.base.index:
+        for progress in replica.role.progress.values():
             if delayed_followers.is_ready(replica, progress):  # A delay causes no snapshot, however short the tail is.
                 upto = min(upto, progress.next - 1)
     if upto - replica.log.base.index >= settings.compact_every or (
@@ -88,7 +84,7 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
             (sender,),
             Appended(replica.term, True, min(replica.commit, replica.saved), 0, life=log_recovery.life(replica)),
         )
-    elif replica.leases.longest and replica.term_save:
+    elif replica.leases.longest and replica.hard_state_save:
         pass  # The lease must be durable before the snapshot's entries. The leader will repeat the offer.
     elif replica.fetching is None and replica.installing is None:
         replica.fetching = meta
@@ -128,6 +124,6 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     replica.delivered = replica.applied = replica.flushed = meta.index
     later = [configuration for configuration in replica.configurations if configuration[0] > meta.index]
     replica.configurations = [(meta.index, meta.members), *later]
-    membership.take_effect(replica)
+    replica.use_latest_configuration()
     if replica.leader and not isinstance(replica.role, Leader):
         replica.send(replica.leader, Appended(replica.term, True, meta.index, 0, life=log_recovery.life(replica)))

@@ -13,17 +13,13 @@ entries and snapshots, and acknowledges the entries that are durable. It does no
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus import log_recovery
-from ostraka.consensus.log_recovery import LogRecovery
 from ostraka.consensus.raft.messages import AnnounceLogRecovery, End
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Stopped
+from ostraka.consensus.shared import log_recovery
+from ostraka.consensus.shared.state import LogRecovery
 from ostraka.model.events import LogLost
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def on_log_lost(replica: Replica, event: LogLost) -> None:

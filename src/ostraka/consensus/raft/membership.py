@@ -17,29 +17,24 @@ Evidence: tests/consensus/raft/test_membership.py, tests/stories/raft/test_membe
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from ostraka.consensus import leadership_transfer
-from ostraka.consensus.membership_change import (
+from ostraka.consensus.raft import new_entries
+from ostraka.consensus.raft.replica import Replica
+from ostraka.consensus.raft.roles import Leader
+from ostraka.consensus.shared import leadership_transfer
+from ostraka.consensus.shared.membership_change import (
     MAX_CATCH_UP_ROUNDS,
     SILENCE_TIMEOUTS,
-    MembershipChange,
     finish_change,
     lags,
     normalized,
     well_formed,
 )
-from ostraka.consensus.quorum import quorum_of
-from ostraka.consensus.raft import new_entries
-from ostraka.consensus.raft.roles import Leader, Progress
+from ostraka.consensus.shared.state import MembershipChange
 from ostraka.model.effects import MembersActive, Why
-from ostraka.model.ids import Index, NodeId
+from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind, Members
 
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
-
-# These functions are the rules of the protocol. They have no side effects.
+# These functions have no side effects. `Replica.use_latest_configuration` lets a configuration take effect.
 
 
 def next_step(now: Members, target: Members) -> Members:
@@ -51,17 +46,6 @@ def next_step(now: Members, target: Members) -> Members:
     if len(set(now.voters) ^ set(target.voters)) <= 1:
         return target
     return Members(target.voters, target.learners, outgoing=now.voters)
-
-
-def may_campaign(replica: Replica) -> bool:
-    """Return whether this replica may start an election: it is a voter, and is not recovering its log.
-
-    A removed voter may do so until the configuration without it is committed: the others may need it as leader to
-    commit that configuration. (Thesis §4.2.2)
-    """
-    if replica.recovery is not None:
-        return False
-    return any(replica.id in members.voters or replica.id in members.outgoing for _, members in replica.configurations)
 
 
 def known_members(replica: Replica) -> tuple[NodeId, ...]:
@@ -76,38 +60,12 @@ def known_members(replica: Replica) -> tuple[NodeId, ...]:
 # These functions run on every replica.
 
 
-def take_effect(replica: Replica) -> None:
-    """Use the latest configuration in the log, committed or not. (§6)"""
-    index, members = replica.configurations[-1]
-    if members != replica.members:
-        replica.effects.append(MembersActive(members, index))
-    replica.members = members
-    replica.quorum = quorum_of(members)
-    replica.peers = frozenset(members.everyone()) - {replica.id}
-    replica.is_member = replica.id in members.everyone()
-    if isinstance(replica.role, Leader):
-        known, last = replica.role.progress, replica.log.last.index
-        replica.role.progress = {
-            peer: known.get(peer) or Progress(next=last, last_contact=replica.now) for peer in sorted(replica.peers)
-        }
-    elif may_campaign(replica) != (replica.campaign_at is not None):
-        replica.reset_election_timer()
-
-
-def roll_back(replica: Replica, first: Index) -> None:
-    """Drop the configurations from this index on, because their entries were removed from the log."""
-    if replica.configurations[-1][0] >= first:
-        while replica.configurations[-1][0] >= first:
-            replica.configurations.pop()
-        take_effect(replica)
-
-
 def forget_replaced(replica: Replica) -> None:
     """Drop configurations whose successor is committed: they can't take effect again."""
     if replica.configurations[1][0] <= replica.commit:
         while len(replica.configurations) > 1 and replica.configurations[1][0] <= replica.commit:
             del replica.configurations[0]
-        take_effect(replica)
+        replica.use_latest_configuration()
         replica.effects.append(MembersActive(replica.members, replica.configurations[-1][0]))
 
 

@@ -8,15 +8,11 @@ Evidence: tests/consensus/raft/test_replication.py, tests/consensus/test_batchin
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from ostraka.consensus.raft import delayed_followers
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Entry, Kind
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def append_noop(replica: Replica, role: Leader) -> None:

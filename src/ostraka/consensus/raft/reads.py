@@ -13,16 +13,13 @@ A round is one exchange of heartbeats that confirms the leader.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.raft import delayed_followers, leader_lease, new_entries, replication
 from ostraka.consensus.raft.messages import AskRead, ReadAnswer
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader
 from ostraka.model.ids import Index, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
 
 
 def ask(replica: Replica, number: int) -> None:

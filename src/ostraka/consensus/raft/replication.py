@@ -12,9 +12,7 @@ Evidence: tests/consensus/raft/test_replication.py, invariants.LogMatching, inva
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
-from ostraka.consensus import first_election, log_recovery
 from ostraka.consensus.quorum import Quorum, reached
 from ostraka.consensus.raft import (
     leader_lease,
@@ -24,15 +22,13 @@ from ostraka.consensus.raft import (
 )
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Append, Appended, End, Term
+from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader, Progress
+from ostraka.consensus.shared import first_election, log_recovery
 from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp, Loaded
 from ostraka.model.ids import ORIGIN, Index, NodeId, Position
 from ostraka.model.requests import Entry
-
-if TYPE_CHECKING:
-    from ostraka.consensus.raft.replica import Replica
-
 
 # These pure functions are the rules of the protocol.
 

@@ -37,11 +37,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ostraka.consensus import log_recovery
-from ostraka.consensus.raft import membership
+from ostraka.consensus.raft.engine import RaftEngine
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import HardState, Installed, Logged, Term
-from ostraka.consensus.raft.replica import Replica
+from ostraka.consensus.shared import log_recovery
 from ostraka.errors import Corruption, MissingEntries
 from ostraka.model.effects import Record
 from ostraka.model.engine import Settings, Sign
@@ -58,7 +57,7 @@ def restore(
     applied: SnapshotMeta,
     now: Instant,
     recovering_log: bool = False,
-) -> Replica:
+) -> RaftEngine:
     """Rebuild a replica from its saved records. Raises `Corruption` if records and state can't belong together."""
     term, voted_for, base, entries = replay(records)
     try:
@@ -67,7 +66,7 @@ def restore(
         if not (recovering_log or was_recovering_log(records)):
             raise
         log, dropped = Log(applied.position, applied.stamp), True
-    replica = Replica(own_id, settings, dice, applied, log, now)
+    replica = RaftEngine(own_id, settings, dice, applied, log, now)
     replica.term = max(term, log.last.epoch)
     replica.voted_for = voted_for if replica.term == term else None
     replica.leases.longest = next((record.lease for record in reversed(records) if isinstance(record, HardState)), 0)
@@ -79,7 +78,7 @@ def restore(
     log.evict(log.last.index, settings.max_held)  # The whole log is durable, so every entry may be evicted.
     if recovering_log or was_recovering_log(records):
         log_recovery.begin(replica)
-    membership.take_effect(replica)
+    replica.use_latest_configuration()
     replica.reset_election_timer()
     replica.connected = {own_id}
     if replica.campaign_at is not None and replica.quorum({own_id}):

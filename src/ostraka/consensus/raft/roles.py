@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ostraka.consensus.batching import BatchQueue
-from ostraka.consensus.membership_change import MembershipChange
+from ostraka.consensus.shared.state import MembershipChange
 from ostraka.model.engine import Settings
 from ostraka.model.ids import ClusterTime, Index, Instant, NodeId, SaveToken, Token
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.consensus.clock_drift import MILLION, outlasting
+from ostraka.consensus.shared.clock_drift import MILLION, outlasting
 from ostraka.errors import FutureRevision, OstrakaError, Outdated
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.durations import upper_bound

@@ -11,44 +11,23 @@ Evidence: tests/consensus/test_engine_contract.py, tests/consensus/raft/test_lea
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.consensus.pending_requests import PendingRequests
-from ostraka.model.effects import Done, Lost, Rejected, Why
+from ostraka.consensus.shared.messages import PriorityClaim
+from ostraka.consensus.shared.replica import BaseReplica
+from ostraka.consensus.shared.state import (
+    Leadership,
+    Transfer,
+)
+from ostraka.model.effects import Done, Rejected, Why
 from ostraka.model.events import TransferLeadership
-from ostraka.model.ids import Instant, NodeId, Token
-
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import Leader, PriorityClaim, Replica
+from ostraka.model.ids import NodeId, Token
 
 YIELD_RETRY_TIMEOUTS: Final = 10
 """Time between two leadership transfers by priority, in election timeouts. Requests wait during each transfer."""
 
 
-@dataclass(slots=True)
-class Transfer:
-    """A leadership transfer under way."""
-
-    token: Token  # The token of the caller that requested the transfer; 0: the leader itself began the transfer.
-    target: NodeId
-    deadline: Instant
-    target_called: bool = False  # True if the target was told to campaign. It may then win even if this transfer fails.
-
-    def conclude(self, pending: PendingRequests, leader: NodeId) -> None:
-        """Report the outcome of the transfer, now that the next leader is known."""
-        if leader != self.target:
-            self.report_failure(pending)
-        elif self.token:
-            pending.effects.append(Done((self.token,)))
-
-    def report_failure(self, pending: PendingRequests) -> None:
-        if self.token:
-            tokens = (self.token,)
-            pending.effects.append(Lost(tokens) if self.target_called else Rejected(tokens, Why.BEHIND, pending.leader))
-
-
-def on_transfer(replica: Replica, event: TransferLeadership) -> None:
+def on_transfer(replica: BaseReplica, event: TransferLeadership) -> None:
     """Transfer leadership to the requested voter, if this replica leads."""
     leader = replica.leading
     if leader is None:
@@ -69,7 +48,7 @@ def on_transfer(replica: Replica, event: TransferLeadership) -> None:
     replica.effects.append(Rejected((event.token,), why, replica.leader))
 
 
-def begin(replica: Replica, leader: Leader, target: NodeId, token: Token = 0) -> None:
+def begin(replica: BaseReplica, leader: Leadership, target: NodeId, token: Token = 0) -> None:
     """Stop accepting requests for at most one election timeout. (Thesis §3.10, step 1)
 
     Requests that were accepted before are proposed at once.
@@ -79,7 +58,7 @@ def begin(replica: Replica, leader: Leader, target: NodeId, token: Token = 0) ->
     leader.heartbeat_due = True  # The target's answer shows how much of the log it has.
 
 
-def abandon_if_expired(replica: Replica) -> bool:
+def abandon_if_expired(replica: BaseReplica) -> bool:
     """Abandon the transfer if its deadline has passed. Return whether it was abandoned."""
     if replica.transfer is None or replica.now < replica.transfer.deadline:
         return False
@@ -87,7 +66,7 @@ def abandon_if_expired(replica: Replica) -> bool:
     return True
 
 
-def abandon(replica: Replica) -> None:
+def abandon(replica: BaseReplica) -> None:
     """Accept requests again, since the target did not take over in time. (Thesis §3.10)"""
     if replica.transfer is not None:
         replica.pending.hold_until = 0
@@ -95,7 +74,7 @@ def abandon(replica: Replica) -> None:
         replica.transfer = None
 
 
-def yield_to_priority(replica: Replica, leader: Leader, ready: Collection[NodeId]) -> None:
+def yield_to_priority(replica: BaseReplica, leader: Leadership, ready: Collection[NodeId]) -> None:
     """Transfer leadership to the voter of the highest priority among those that have caught up."""
     if replica.transfer is not None or leader.change is not None or replica.now < leader.yield_retry_at:
         return
@@ -105,7 +84,7 @@ def yield_to_priority(replica: Replica, leader: Leader, ready: Collection[NodeId
         begin(replica, leader, max(found)[1])
 
 
-def on_priority_claim(replica: Replica, sender: NodeId, claim: PriorityClaim) -> None:
+def on_priority_claim(replica: BaseReplica, sender: NodeId, claim: PriorityClaim) -> None:
     """Remember a voter that has a higher priority than this leader, and therefore asks for leadership."""
     if (
         replica.leading is None

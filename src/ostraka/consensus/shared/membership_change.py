@@ -7,19 +7,20 @@ Evidence: tests/consensus/raft/test_membership.py, tests/stories/multipaxos/test
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.consensus.forwarding import leader_for
 from ostraka.consensus.pending_requests import refusal_reason
+from ostraka.consensus.shared.forwarding import leader_for
+from ostraka.consensus.shared.messages import ForwardChange, Numbered
+from ostraka.consensus.shared.replica import BaseReplica
+from ostraka.consensus.shared.state import (
+    Leadership,
+    MembershipChange,
+)
 from ostraka.model.effects import Done, Rejected, Why
 from ostraka.model.events import ChangeMembers
-from ostraka.model.ids import Duration, Index, Instant, NodeId, Token
+from ostraka.model.ids import Duration, Index, NodeId
 from ostraka.model.requests import Members
-
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import ForwardChange, Leader, MembersChanged, Replica
 
 MAX_CATCH_UP_ROUNDS: Final = 10
 """A new voter is rejected as too slow if it has not caught up after this many rounds. (Thesis §4.2.1)"""
@@ -29,32 +30,6 @@ IN_SYNC_RATIO: Final = 9, 10
 
 SILENCE_TIMEOUTS: Final = 10
 """Time without a message after which a new voter is rejected, in election timeouts."""
-
-
-@dataclass(slots=True)
-class MembershipChange:
-    """A membership change under way."""
-
-    target: Members
-    token: Token = 0  # The token of the client, if the client requested the change at this replica.
-    forwarded: tuple[NodeId, ForwardChange] | None = None  # The member that forwarded the change, and its message.
-    added: tuple[NodeId, ...] = ()  # Learners that this change has added.
-    rounds: int = 0  # Number of catch-up rounds that have begun. See `caught_up`.
-    since: Instant = 0  # The start of the present round.
-    goal: Index = 0  # The round ends when all new voters have the log up to this index.
-
-    def caught_up(self, reached: Iterable[Index], end: Index, now: Instant, timeout: Duration) -> bool:
-        """Return whether the new voters have caught up, so that a round took at most `timeout`. (Thesis §4.2.1)
-
-        In each round the new voters get the entries that the leader had at the start of the round. `reached`: the last
-        index in each new voter's log. `end`: the last index in the leader's log.
-        """
-        least = min(reached, default=end)
-        while least >= self.goal:
-            if self.rounds and now - self.since <= timeout:
-                return True
-            self.rounds, self.since, self.goal = self.rounds + 1, now, end
-        return False
 
 
 def lags(reached: Index, end: Index, silence: Duration, timeout: Duration) -> bool:
@@ -80,7 +55,7 @@ def well_formed(members: Members) -> bool:
 # These handlers run at the replica whose client requests a change.
 
 
-def on_change_members(replica: Replica, event: ChangeMembers) -> None:
+def on_change_members(replica: BaseReplica, event: ChangeMembers) -> None:
     """Start the change if this replica leads; otherwise forward it to the leader."""
     pending = replica.pending
     why = refusal_reason(replica)
@@ -95,7 +70,7 @@ def on_change_members(replica: Replica, event: ChangeMembers) -> None:
         pending.effects.append(Rejected((event.token,), why, pending.leader))
 
 
-def on_members_changed(replica: Replica, sender: NodeId, message: MembersChanged) -> None:
+def on_members_changed(replica: BaseReplica, sender: NodeId, message: Numbered) -> None:
     """Report success to the client of a forwarded change."""
     if message.life != replica.pending.life or not replica.pending.change_done(message.number):
         replica.discard(sender, "an answer to an unknown membership change")
@@ -104,7 +79,7 @@ def on_members_changed(replica: Replica, sender: NodeId, message: MembersChanged
 # These handlers run at the leader.
 
 
-def on_forward_change(replica: Replica, sender: NodeId, request: ForwardChange) -> None:
+def on_forward_change(replica: BaseReplica, sender: NodeId, request: ForwardChange) -> None:
     """Start a forwarded change, or refuse it."""
     if leader_for(replica, sender, request) is not None:
         why = replica.start_change(MembershipChange(request.members, forwarded=(sender, request)), request.base)
@@ -112,7 +87,7 @@ def on_forward_change(replica: Replica, sender: NodeId, request: ForwardChange) 
             replica.answer(sender, request, why)
 
 
-def finish_change(replica: Replica, leader: Leader, change: MembershipChange, why: Why | None = None) -> None:
+def finish_change(replica: BaseReplica, leader: Leadership, change: MembershipChange, why: Why | None = None) -> None:
     """End the change, and answer its client. `why`: the reason for a failure; None: the change succeeded."""
     leader.change = None
     if change.forwarded is not None:

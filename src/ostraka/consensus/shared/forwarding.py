@@ -11,44 +11,18 @@ Evidence: tests/consensus/raft/test_forwarding.py, tests/consensus/multipaxos/te
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
-
 from ostraka.consensus.pending_requests import SeenNumbers
+from ostraka.consensus.shared.messages import Forward, ForwardChange, ForwardRefused
+from ostraka.consensus.shared.replica import BaseReplica
+from ostraka.consensus.shared.state import (
+    Leadership,
+)
 from ostraka.model.effects import Why
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Batch
 
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import Forward, ForwardChange, ForwardRefused, Leader, Replica
 
-Origin = tuple[NodeId, int]
-"""A node, and the random number that identifies one run of its process (`Replica.life`)."""
-
-
-@dataclass(slots=True)
-class ReceivedForwards:
-    """Numbers of the forwarded requests that a replica received as leader, in the last two epochs that it led.
-
-    A refused request must never be executed later. So a replica refuses a request only if it led the epoch in which the
-    request was forwarded, and only when it receives the request's number for the first time. It records that number.
-    """
-
-    epochs: dict[object, dict[Origin, SeenNumbers]] = field(default_factory=dict)
-    present: Any = None  # The epoch that this replica leads; None if it is not the leader.
-
-    def begin(self, epoch: object) -> None:
-        """Begin to accept requests that are forwarded to the leader of this epoch."""
-        self.epochs[epoch] = {}
-        self.present = epoch
-
-    def end(self) -> None:
-        """Accept no more requests. Requests that were forwarded in the last epoch can still be refused."""
-        self.epochs = {self.present: self.epochs[self.present]}
-        self.present = None
-
-
-def on_forward(replica: Replica, sender: NodeId, forward: Forward) -> None:
+def on_forward(replica: BaseReplica, sender: NodeId, forward: Forward) -> None:
     """Accept a forwarded batch, or refuse it."""
     leader = leader_for(replica, sender, forward)
     if leader is None:
@@ -59,7 +33,7 @@ def on_forward(replica: Replica, sender: NodeId, forward: Forward) -> None:
         replica.answer(sender, forward, Why.OVERLOADED)
 
 
-def leader_for(replica: Replica, sender: NodeId, request: Forward | ForwardChange) -> Leader | None:
+def leader_for(replica: BaseReplica, sender: NodeId, request: Forward | ForwardChange) -> Leadership | None:
     """Return this replica's role if it leads the epoch of the request. Otherwise discard or refuse the request."""
     seen = replica.forwards.epochs.get(request.epoch)
     if seen is None:
@@ -73,7 +47,7 @@ def leader_for(replica: Replica, sender: NodeId, request: Forward | ForwardChang
     return None
 
 
-def on_forward_refused(replica: Replica, sender: NodeId, refusal: ForwardRefused) -> None:
+def on_forward_refused(replica: BaseReplica, sender: NodeId, refusal: ForwardRefused) -> None:
     """Reject a request that the leader has refused. The request will never be executed."""
     if refusal.life != replica.life or not replica.pending.refused(refusal.number, refusal.why, replica.now):
         replica.discard(sender, "a refusal that nobody waits for")

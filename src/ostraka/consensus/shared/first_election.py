@@ -11,13 +11,11 @@ Multi-Paxos canvasses instead of asking for pre-votes, with the same effect.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.quorum import Quorum
+from ostraka.consensus.shared.replica import BaseReplica
 from ostraka.model.ids import NodeId, roll
-
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import Replica
 
 DELAYS_PER_TIMEOUT: Final = 10
 """The number of delays in an election timeout. The first election begins one to three delays after enough voters are
@@ -25,7 +23,7 @@ connected.
 """
 
 
-def on_link_up(replica: Replica, peer: NodeId, elects: Quorum) -> None:
+def on_link_up(replica: BaseReplica, peer: NodeId, elects: Quorum) -> None:
     """Shorten the election timer after a restart, once enough voters to win are connected. Preferred leaders go first.
 
     A leader sends a heartbeat, because the other member may have been restarted. `elects`: True for a set of voters

@@ -8,12 +8,12 @@ Evidence: tests/consensus/test_disk_stall.py, tests/simulation/test_stalled_disk
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.model.ids import Instant
-
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import Replica
+from ostraka.consensus.shared.state import (
+    Leadership,
+)
+from ostraka.model.ids import Duration
 
 DISK_STALL_TIMEOUTS = 2
 """Minimum time that a leader waits for its disk's next sync, in election timeouts."""
@@ -24,15 +24,7 @@ UNDECIDED_BYTES_PER_TIMEOUT: Final = 8 << 20
 No quorum has saved these requests yet, so another leader would probably not be faster."""
 
 
-def stall_deadline(replica: Replica) -> Instant:
-    """Return the time at which the disk counts as stalled, if the wait for a sync begins now."""
-    leader = replica.leading
+def stall_timeout(leader: Leadership | None, election_timeout: Duration) -> Duration:
+    """Return the time without a finished sync after which the disk counts as stalled."""
     extra = 0 if leader is None else leader.batches.undecided // UNDECIDED_BYTES_PER_TIMEOUT
-    return replica.now + (DISK_STALL_TIMEOUTS + extra) * replica.settings.election_timeout
-
-
-def on_synced(replica: Replica) -> None:
-    """Restart the wait for the oldest pending save, because the disk has finished a sync."""
-    if replica.saves:
-        oldest = replica.saves[0]
-        oldest.deadline = max(oldest.deadline, stall_deadline(replica))
+    return (DISK_STALL_TIMEOUTS + extra) * election_timeout

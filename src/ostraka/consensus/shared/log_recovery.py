@@ -10,15 +10,16 @@ Evidence: tests/stories/raft/test_log_recovery.py, tests/stories/multipaxos/test
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.quorum import Quorum
+from ostraka.consensus.shared.replica import BaseReplica
+from ostraka.consensus.shared.state import (
+    LogRecovery,
+)
 from ostraka.model.effects import LogRecovered, Stranded
-from ostraka.model.ids import Duration, Index, Instant, NodeId, SaveToken
-
-if TYPE_CHECKING:
-    from ostraka.consensus.shared_types import AnnounceLogRecovery, Replica
+from ostraka.model.events import Message
+from ostraka.model.ids import Index, NodeId, SaveToken
 
 STRANDED_AFTER_TIMEOUTS: Final = 10
 """Time without a leader after which a replica counts the members in recovery, in election timeouts."""
@@ -27,36 +28,19 @@ REPORT_VALID_TIMEOUTS: Final = 4
 """Time for which a member counts as recovering after its last `AnnounceLogRecovery` message, in election timeouts."""
 
 
-@dataclass(slots=True)
-class LogRecovery:
-    """The state of a recovery, from the restart that found the log damaged until the log is durable up to the goal."""
-
-    last_contact: Instant  # The time of the last message from a leader; before the first one, the time of the restart.
-    announce_at: Instant  # The time to announce this recovery to other members, unless a leader sends a message first.
-    goal: Index | None = None  # The index that the log must reach. A leader sends it after the restart. None: unknown.
-    matched: Index = 0  # Only in Raft: the log matches the leader's log up to this index.
-    final_save: SaveToken = 0  # The recovery ends once this save is durable. 0: this save was not issued yet.
-    # For each other member in recovery, the time of its last `AnnounceLogRecovery` message.
-    others: dict[NodeId, Instant] = field(default_factory=dict)
-
-    def on_leader_contact(self, at: Instant, timeout: Duration) -> None:
-        """Postpone the announcement, because a leader has sent a message."""
-        self.last_contact, self.announce_at = at, at + 2 * timeout
-
-
-def begin(replica: Replica) -> None:
+def begin(replica: BaseReplica) -> None:
     """Begin log recovery, because the log was found damaged at the restart, or too short after it."""
     replica.recovery = LogRecovery(replica.now, announce_at=replica.now + replica.settings.election_timeout)
     # The hard state was read from its second copy. It must be in the log again before any message is sent.
     replica.save_hard_state()
 
 
-def life(replica: Replica) -> int:
+def life(replica: BaseReplica) -> int:
     """Return the value of the field `life` in answers to a leader: `Replica.life` during recovery, otherwise 0."""
     return 0 if replica.recovery is None else replica.life
 
 
-def proceed(replica: Replica, recovery: LogRecovery, durable: Index) -> bool:
+def proceed(replica: BaseReplica, recovery: LogRecovery, durable: Index) -> bool:
     """End the recovery once the log is durable up to the goal. Return whether to announce the recovery now."""
     if recovery.final_save:
         return False
@@ -69,7 +53,9 @@ def proceed(replica: Replica, recovery: LogRecovery, durable: Index) -> bool:
     return False
 
 
-def report_if_stranded(replica: Replica, recovery: LogRecovery, voters: AbstractSet[NodeId], elects: Quorum) -> None:
+def report_if_stranded(
+    replica: BaseReplica, recovery: LogRecovery, voters: AbstractSet[NodeId], elects: Quorum
+) -> None:
     """If so many voters are in recovery that no leader can be elected, report this."""
     timeout = replica.settings.election_timeout
     if replica.now < recovery.last_contact + STRANDED_AFTER_TIMEOUTS * timeout:
@@ -80,7 +66,7 @@ def report_if_stranded(replica: Replica, recovery: LogRecovery, voters: Abstract
         replica.effects.append(Stranded(tuple(sorted(recovering))))
 
 
-def end_recovery(replica: Replica, recovery: LogRecovery, token: SaveToken, durable: Index) -> None:
+def end_recovery(replica: BaseReplica, recovery: LogRecovery, token: SaveToken, durable: Index) -> None:
     """End the recovery once the final save is durable. After a crash before that, recovery begins anew."""
     if recovery.final_save and token >= recovery.final_save:
         replica.recovery = None
@@ -88,7 +74,7 @@ def end_recovery(replica: Replica, recovery: LogRecovery, token: SaveToken, dura
         replica.effects.append(LogRecovered(durable))
 
 
-def on_announce_log_recovery(replica: Replica, sender: NodeId, message: AnnounceLogRecovery) -> None:
+def on_announce_log_recovery(replica: BaseReplica, sender: NodeId, message: Message) -> None:
     """Remember that another member is recovering its log, too."""
     if replica.recovery is not None:
         replica.recovery.others[sender] = replica.now

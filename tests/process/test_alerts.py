@@ -256,7 +256,7 @@ def test_alerts_fire_only_for_slow_disks_and_networks_and_a_full_quota(
 ) -> None:
     slow = tmp_path / "slow"
     monkeypatch.setenv(SLOW_FILE, str(slow))
-    flags = ("--metrics=extensive", "--quota-backend-bytes=2000000", "--election-timeout=3000")
+    flags = ("--metrics=extensive", "--quota-backend-bytes=1000000", "--election-timeout=3000")
     with start(tmp_path, *flags, command=SLOW_SERVER) as cluster:
         cluster.start()
         with Client(cluster.endpoints, timeout=10) as client:
@@ -269,7 +269,8 @@ def test_alerts_fire_only_for_slow_disks_and_networks_and_a_full_quota(
             assert firing(before, read(cluster), tmp_path) == SLOW
 
             before = read(cluster)
-            until(lambda: fails(client, os.urandom(1_000_000)), "the quota is exceeded", cluster)
+            value = os.urandom(960_000)  # A put that does not fit is refused, so the first one must almost fill it.
+            assert [fails(client, value) for _ in range(2)] == [False, True]
             assert firing(before, read(cluster), tmp_path) - SLOW == {
                 "etcdHighNumberOfFailedGRPCRequests",
                 "etcdDatabaseQuotaLowSpace",

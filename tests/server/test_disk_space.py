@@ -126,11 +126,28 @@ def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():
     scene.used = 500
     scene.settle()
     assert scene.world.refused(PUT, etcd.PutRequest(key=b"k", value=bytes(600))) == NO_SPACE
+    scene.settle()
+    scene.world.host.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
     for used, alarms in ((500, [ME]), (400, [])):
         scene.used = used
         scene.settle()
         scene.settle()
         assert scene.alarms == alarms
+
+
+@pytest.mark.parametrize("used", [950, 1100])
+def test_the_alarm_outlasts_a_flush_that_merges_overwritten_rows(used):
+    scene = Scene(quota=1000)
+    scene.used = used
+    scene.settle()
+    assert scene.world.refused(PUT, etcd.PutRequest(key=b"k", value=bytes(100))) == NO_SPACE
+    scene.used = 700
+    scene.settle()
+    scene.settle()
+    assert scene.alarms == [ME] and scene.world.refused(PUT, SET) == NO_SPACE
+    scene.world.host.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
+    scene.settle()
+    assert scene.alarms == []
 
 
 def test_only_unanswered_requests_count_beside_the_data():
@@ -176,6 +193,7 @@ def test_a_quota_acts_like_a_smaller_disk(caplog):
         scene.settle()
     assert scene.alarms == [ME] and "--quota-backend-bytes is 1000" in caplog.text
     scene.used = 950
+    scene.world.host.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
     scene.settle()
     scene.settle()
     assert scene.alarms == [ME]

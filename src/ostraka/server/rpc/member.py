@@ -164,10 +164,12 @@ class Member:
 
     def size_in_use(self) -> int:
         """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
+        # A flush can end at any moment. If the files were measured first, its rows would count in neither place.
+        unflushed = self.host.store.unflushed_size() if self.quota else 0
         keyspaces = self.keyspaces.live_size() if self.keyspaces is not None else 0
         buckets = self.buckets.live_size() if self.buckets is not None else 0
         live, store = self.group.live_size() + keyspaces + buckets, self.host.store
-        return store.uncompressed_size(live) + store.unflushed_size() if self.quota else min(self.state_size(), live)
+        return store.uncompressed_size(live) + unflushed if self.quota else min(self.state_size(), live)
 
     def reported_size(self) -> int:
         """etcd's size of the database in bytes, which tools compare with the quota."""

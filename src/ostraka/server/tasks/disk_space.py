@@ -23,7 +23,7 @@ from typing import Final
 from ostraka.database.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep, encode
 from ostraka.errors import OstrakaError, Overloaded, StorageError
-from ostraka.model.ids import SECOND, Duration
+from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.server.rpc.member import Member
@@ -40,6 +40,12 @@ FULL_SCALE_BYTES: Final = 1 << 30
 """Volume size in bytes below which the sizes above are reduced."""
 CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two regular checks.
 MIN_CHECK_INTERVAL: Final[Duration] = SECOND // 50  # The same on small volumes, which fill sooner.
+MIN_QUOTA_ALARM_TIME: Final[Duration] = 5 * SECOND
+"""Minimum duration of an alarm for the quota, unless a client clears it.
+
+The measured size falls whenever RocksDB merges overwritten rows. This could end the alarm before the refused client has
+asked for its cause.
+"""
 _ZEROS: Final = bytes(1 << 20)
 _CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
 _CHECKS_PER_QUOTA: Final = 16  # The same for the quota.
@@ -95,6 +101,7 @@ class DiskSpaceMonitor:
         self._must_return_space = False  # True from the time when the disk was full until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
+        self._held_until: Instant = 0  # Until then, the data counts with at least that size.
         self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
         self._flushing = False
         self._sweeping = False  # True while a `Sweep` is proposed.
@@ -126,8 +133,11 @@ class DiskSpaceMonitor:
         """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""
         used = self._member.measure_quota()
         if used + size > self._member.quota:
-            self._refused = size, used
+            self._note_full_quota(size, used)
             self._check()
+
+    def _note_full_quota(self, size: int, used: int) -> None:
+        self._refused, self._held_until = (size, used), self._member.host.clock.now() + MIN_QUOTA_ALARM_TIME
 
     def _check(self) -> None:
         """Update the alarm and the reserve."""
@@ -215,6 +225,8 @@ class DiskSpaceMonitor:
         used = self._measure_quota() if quota else 0
         wanted = self._refused[0]
         if used + wanted > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
+            if not was_full:
+                self._note_full_quota(wanted, used)
             request = f", a request needs {wanted} more" if wanted else ""
             return (
                 f"the data takes {used} bytes{request}, and --quota-backend-bytes is {quota}: puts are refused until "
@@ -226,7 +238,9 @@ class DiskSpaceMonitor:
         """Update the room in the quota. Returns the size of the data."""
         member, host = self._member, self._member.host
         used = member.measure_quota()
-        if used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Space was freed.
+        if host.clock.now() < self._held_until:
+            used = max(used, self._refused[1])
+        elif used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Space was freed.
             self._refused = 0, 0
         if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:
             self._flushing = True

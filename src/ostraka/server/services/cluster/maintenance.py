@@ -111,7 +111,7 @@ class Maintenance:
         response = etcd.StatusResponse(
             version=SERVER_VERSION,
             dbSize=size,
-            dbSizeInUse=member.size_in_use() if member.quota or size > _SMALL_STATE_BYTES else size,
+            dbSizeInUse=min(size, member.size_in_use()) if member.quota or size > _SMALL_STATE_BYTES else size,
             leader=status.leader,
             raftIndex=status.commit,
             raftTerm=self.member.term,

@@ -280,6 +280,21 @@ def test_compaction_frees_the_space_of_overwritten_values(store: Store) -> None:
         assert 200_000 < files < 300_000
 
 
+def test_rows_count_once_after_a_compaction_also_while_old_files_are_pinned(store: Store) -> None:
+    table = store.table(P)
+    table.put(b"k", os.urandom(100_000))
+    table.commit()
+    flush(store)
+    pinned = store.pin(P)
+    table.put(b"k", os.urandom(100_000))
+    table.commit()
+    assert compact(store) is None
+    filled(store)
+    assert store.unflushed_size() < 1000
+    assert 100_000 < store.uncompressed_size(store.live_size(P)) < 110_000
+    pinned.release()
+
+
 def live_size(store: Store, prefix: bytes) -> int:
     """The size after the store has counted the live rows."""
     store.live_size(prefix)

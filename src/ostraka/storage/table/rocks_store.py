@@ -13,7 +13,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
 
-from ostraka.errors import StorageError
+from ostraka.errors import OstrakaError, StorageError
 from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.indexed import Summaries, encode_settings
@@ -252,7 +252,14 @@ class RocksStore(RocksReader):
         return self._rewriting.backlog()
 
     def compact(self, done: Compacted) -> None:
-        self._rewriting.begin(done)
+        written = self._written
+
+        def compacted(failure: OstrakaError | None) -> None:
+            if failure is None:  # A compaction also flushes.
+                self._flushed = max(self._flushed, written)
+            done(failure)
+
+        self._rewriting.begin(compacted)
 
     def close(self) -> None:
         self._flusher.shutdown()
@@ -306,7 +313,7 @@ class RocksStore(RocksReader):
         try:
             written = self._written
             self._families.flush()
-            self._flushed = written
+            self._flushed = max(self._flushed, written)
             if self._delays_compactions:
                 self._families.common.set_options({"disable_auto_compactions": "false"})
                 self._delays_compactions = False

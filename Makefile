@@ -3,6 +3,7 @@
 PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.installed
+RUNNABLE := .venv/.runnable
 COMPILED := build/compiled
 ETCD := build/etcd
 
@@ -10,16 +11,21 @@ ETCD := build/etcd
 
 install: $(STAMP)
 
-$(STAMP): pyproject.toml
+# Ostraka and its dependencies, without the development tools.
+$(RUNNABLE): pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed, this is " + sys.version.split()[0] + ": make PYTHON=python3.12")'
 	@# Another Python than the one that has created .venv would damage it.
 	@$(BIN)/python -c '' 2> /dev/null || { echo "$(PYTHON) -m venv .venv"; $(PYTHON) -m venv --clear .venv; }
+	$(BIN)/python -m pip install --disable-pip-version-check --editable .
+	@touch $@
+
+$(STAMP): $(RUNNABLE)
 	$(BIN)/python -m pip install --quiet --upgrade 'pip>=25.1'
 	$(BIN)/python -m pip install --quiet --editable . --group dev
 	@touch $(STAMP)
 
 # With the compiled build, if `make compiled` has made it from the present source.
-demo: install
+demo: $(RUNNABLE)
 	@if [ -e $(COMPILED)/.installed ] && [ -z "$$(find src -type f ! -name '*.pyc' -newer $(COMPILED)/.installed)" ]; \
 		then $(COMPILED)/bin/ostraka demo; \
 		else echo "After 'make compiled', the nodes of this demo need less CPU time."; $(BIN)/ostraka demo; fi
@@ -179,8 +185,9 @@ test-conda:
 
 # The docs as a site for the browser.
 site: install
+	rm -rf docs/api
 	$(BIN)/sphinx-build -q -W --keep-going docs build/site
 	@echo "open build/site/index.html"
 
 clean:
-	rm -rf .venv node_modules build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv node_modules build dist docs/api .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -21,13 +21,15 @@ README = "../README.md"
 
 project = "Ostraka"
 version = release = ostraka.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary"]
 myst_heading_anchors = 4
 html_theme = "furo"
 html_title = f"Ostraka {version}"
 autodoc_member_order = "bysource"
 autodoc_typehints_format = "short"
 autodoc_inherit_docstrings = False
+autosummary_ignore_module_all = False
+templates_path = ["api_templates"]
 default_role = "literal"
 exclude_patterns = ["conf.py"]
 copied: set[Path] = set()  # Files outside docs/ to which pages link.

@@ -51,6 +51,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def ostraka_world(request: pytest.FixtureRequest) -> Iterator[MakeWorld]:
+    """A function that creates a simulated `World`. The test runs once for each seed."""
     from ostraka.simulation.cluster.world import World
 
     folder = request.config.getoption("--ostraka-html")

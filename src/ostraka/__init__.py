@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 from ostraka import aliases
 
 if TYPE_CHECKING:
-    from ostraka.embed import Node, Replicated, blocking, read, replicate
+    from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, write
 
 __version__ = "0.1.0"
-__all__ = ["Node", "Replicated", "blocking", "is_compiled", "read", "replicate"]
+__all__ = ["Node", "Replicable", "Replicated", "blocking", "is_compiled", "read", "replicate", "write"]
 
 aliases.register()
 

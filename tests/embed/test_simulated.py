@@ -36,6 +36,29 @@ class Dice:
         return self.last
 
 
+class SilentDice:
+    """No result shows the difference. Both attributes are stored with tags."""
+
+    def __init__(self) -> None:
+        self.last, self.same = [(0.0,)], [(1,)]
+
+    def wait(self) -> None:
+        self.same.append((2,))
+
+    def shake(self) -> None:
+        self.last = [(random.random(),)]
+
+
+class ThrownDice(Dice):
+    def __init__(self) -> None:
+        self.throw()
+
+
+class Hashing:
+    def add(self) -> None:
+        self.hashes = hash("text")
+
+
 class Untyped:
     """With PBFT, its inner sets would be lists after a restart."""
 
@@ -100,9 +123,12 @@ class ChangingRead:
 @pytest.mark.parametrize(
     ("cls", "reason"),
     [
-        (Dice, "not deterministic"),
+        (Dice, r"Dice\.throw\(\) is not deterministic: .* in Dice\.last, the result\."),
+        (SilentDice, r"SilentDice\.shake\(\) is not deterministic: .* in SilentDice\.last\."),
+        (ThrownDice, r"ThrownDice\.__init__ is not deterministic: .* in ThrownDice\.last\."),
+        (Hashing, r"Hashing\.add\(\) .* other hashes, it differs in Hashing\.hashes\."),
         (Unordered, "in a process with other hashes|not deterministic"),
-        (ChangingRead, "a read changes the object"),
+        (ChangingRead, r"a read changes the object: ChangingRead\.count\(\) has changed ChangingRead\.reads"),
     ],
 )
 def test_mistakes_in_a_class_are_found(cls, reason):

@@ -15,17 +15,18 @@ from typing import Any
 import pytest
 
 from ostraka.errors import OstrakaError, OutcomeUnknown
+from ostraka.harness.cluster import ClusterFailed
 from ostraka.harness.recording import Recording
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools import trace
 from ostraka.testing.cluster import ClusterUnderTest
 from tests.process.recorder import until
 
-REAL, SIMULATED = re.findall(
+REAL, EMBEDDED, SIMULATED = re.findall(
     r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/testing.md").read_text(), re.DOTALL
 )
 CALLS = (trace.Called, trace.Answered)
-exec(REAL)  # Defines the tests of the guide, so that pytest finds them here.
+exec(REAL + EMBEDDED)  # Defines the tests of the guide, so that pytest finds them here.
 
 TESTS = """
 import time
@@ -155,6 +156,23 @@ def test_a_slow_disk_delays_writes(ostraka_shared_cluster: ClusterUnderTest) -> 
 
 def test_a_shared_cluster_is_empty_and_healthy(ostraka_shared_cluster: ClusterUnderTest) -> None:
     assert not ostraka_shared_cluster.client().get_prefix("").kvs
+
+
+def test_a_program_has_the_faults_of_a_cluster(ostraka_program, tmp_path, monkeypatch) -> None:
+    (tmp_path / "mine.py").write_text("import ostraka\nwith ostraka.blocking.Node(): input()")
+    monkeypatch.chdir(tmp_path)
+    cluster, events = ostraka_program("-m", "mine", nodes=2), []
+    with cluster.record(events.append):
+        for fault in (lambda node: cluster.partition([node]), lambda node: cluster.slow_disk(node, 1.0)):
+            cluster.client().put("k", "v", timeout=30)
+            for node in cluster.nodes:
+                fault(node)
+            with pytest.raises(OstrakaError):
+                cluster.client().put("k", "v", timeout=0.3)
+            cluster.heal()
+    assert {trace.LogChanged, trace.Cut} <= set(map(type, events))
+    with pytest.raises(ClusterFailed, match="No such file"):
+        ostraka_program("missing.py", nodes=1)
 
 
 def test_the_simulated_example_of_the_guide_passes() -> None:

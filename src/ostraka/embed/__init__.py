@@ -2,6 +2,7 @@
 
 - `node`        the member, and the objects as the program sees them;
 - `blocking`    the same for threads;
+- `marks`       `read`, `write` and `Replicable`, which give types to calls;
 - `definition`  the methods of a replicated class, with their results and exceptions;
 - `state`       the stored attributes of an object;
 - `order`       the same order of sets on all members;
@@ -9,7 +10,7 @@
 - `calls`       requests with all calls of a turn, which are executed once.
 """
 
-from ostraka.embed.definition import read
+from ostraka.embed.marks import Replicable, read, write
 from ostraka.embed.node import Node, Replicated, replicate
 
-__all__ = ["Node", "Replicated", "read", "replicate"]
+__all__ = ["Node", "Replicable", "Replicated", "read", "replicate", "write"]

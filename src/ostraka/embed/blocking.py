@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ostraka.client import Client
 from ostraka.client.threads import LoopThread, loop_thread
 from ostraka.embed import node
+from ostraka.embed.marks import Replicable
 
 T = TypeVar("T")
+Marked = TypeVar("Marked", bound=Replicable)
 
 
 class Replicated(Generic[T]):
@@ -39,7 +41,11 @@ class Replicated(Generic[T]):
         return call
 
 
-def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Replicated[T]:
+@overload
+def replicate(cls: type[Marked], *, name: str = "", level: str = "linearizable") -> Marked: ...  # type: ignore[overload-overlap]
+@overload
+def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Replicated[T]: ...
+def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Any:
     """Replicate an object of this class: see `ostraka.replicate`."""
     return Replicated(node.replicate(cls, name=name, level=level))
 
@@ -53,10 +59,10 @@ class Node:
     It has the same arguments and methods.
     """
 
-    def __init__(self, *objects: Replicated[Any], **options: Any) -> None:
+    def __init__(self, *objects: Replicated[Any] | Replicable, **options: Any) -> None:
         """See `ostraka.Node`."""
-        self._objects: Final = objects
-        self._wrapped: Final = node.Node(*(each._wrapped for each in objects), **options)
+        self._objects: Final = node._checked_objects(objects, Replicated, "ostraka.blocking")
+        self._wrapped: Final = node.Node(*(each._wrapped for each in self._objects), **options)
         self._thread: LoopThread | None = None
         self._client: Client | None = None
 

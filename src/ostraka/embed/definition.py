@@ -17,13 +17,13 @@ from typing import Any, Final, Generic, TypeVar, get_type_hints
 
 import msgspec
 
+from ostraka.embed.marks import READS
 from ostraka.embed.order import declares_set, in_order
 from ostraka.embed.state import StateFormat
 from ostraka.errors import ConfigurationError, Refused
 from ostraka.model.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
 from ostraka.model.tagged import LARGEST, SMALLEST
 
-F = TypeVar("F", bound=Callable[..., Any])
 R = TypeVar("R")
 
 encode: Final = msgspec.msgpack.Encoder().encode
@@ -33,14 +33,7 @@ MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Nesting levels. An object may have
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.
-_READS: Final = "__ostraka_reads__"  # The attribute that marks methods as reads.
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+(?=>)")  # In the text of an object, such as <Car object at 0x7f01>.
-
-
-def read(method: F) -> F:
-    """Mark a method that changes nothing. Each member executes it on its own copy, without a log entry."""
-    setattr(method, _READS, True)
-    return method
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -65,7 +58,7 @@ class Method:
         """`owner`: the name of the class. `instance`: the name of its object."""
         self.name: Final = name  # That of a decorated function may differ.
         self.key: Final = f"{instance}.{self.name}"  # The method's name in the log.
-        self.reads: Final = getattr(function, _READS, False)
+        self.reads: Final = getattr(function, READS, False)
         self.full_name: Final = f"{owner}.{self.name}"
         signature = inspect.signature(function)
         self._signature: Final = signature.replace(parameters=list(signature.parameters.values())[1:])

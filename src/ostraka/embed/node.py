@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar, cast, overload
 
 import msgspec
 
@@ -27,6 +27,7 @@ from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
 from ostraka.embed.calls import Call, CallQueue
 from ostraka.embed.definition import Definition, Method
+from ostraka.embed.marks import Replicable
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
@@ -39,6 +40,7 @@ from ostraka.server.tasks.member_lifecycle import membership_view
 from ostraka.transport.urls import UNIX
 
 T = TypeVar("T")
+Marked = TypeVar("Marked", bound=Replicable)
 
 COMPARISON_INTERVAL: Final = 60 * SECOND  # The time between two comparisons of the members' states.
 MAX_SOCKET_PATH: Final = 100  # Bytes. Unix allows about 104.
@@ -128,7 +130,11 @@ class Replicated(Generic[T]):
         self._queue, self._loop = queue, loop
 
 
-def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Replicated[T]:
+@overload
+def replicate(cls: type[Marked], *, name: str = "", level: str = "linearizable") -> type[Marked]: ...  # type: ignore[overload-overlap]
+@overload
+def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Replicated[T]: ...
+def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Any:
     """Replicate an object of this class. Pass the result to `Node`, and call its methods.
 
     `name`: the object's name in the cluster; by default that of the class. `level`: see `Replicated.at`. Raises
@@ -148,7 +154,7 @@ class Node:
 
     def __init__(
         self,
-        *objects: Replicated[Any],
+        *objects: Replicated[Any] | type[Replicable],
         name: str = "default",
         peers: Sequence[str] = (),
         address: str = "",
@@ -173,8 +179,8 @@ class Node:
         Raises `ostraka.errors.ConfigurationError`.
         """
         self.data_dir: Final = Path(data_dir or f"{name}.ostraka").absolute()
-        self._objects: Final = objects
-        definitions = [each._definition for each in objects]
+        self._objects: Final = _checked_objects(objects, Replicated, "ostraka")
+        definitions = [each._definition for each in self._objects]
         if len({each.name for each in definitions}) < len(definitions):
             raise ConfigurationError("two replicated objects have the same name: choose one with replicate(…, name=…)")
         self._make_application: Final = partial(ReplicatedObjects, definitions)
@@ -401,6 +407,14 @@ def _is_own(error: BaseException | None) -> bool:
             return module.startswith("ostraka.") and not module.startswith("ostraka.client")
         trace = trace.tb_next
     return False
+
+
+def _checked_objects(objects: Sequence[object], kind: type[T], module: str) -> Sequence[T]:
+    """The objects of a `Node` of this module. Raises ConfigurationError unless all are of this kind."""
+    for each in objects:
+        if not isinstance(each, kind):
+            raise ConfigurationError(f"{module}.Node can't use {each!r}: pass the result of {module}.replicate(…)")
+    return cast(Sequence[T], objects)
 
 
 def _url(address: str, scheme: str) -> str:

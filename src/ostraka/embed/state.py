@@ -125,6 +125,14 @@ class StateFormat:
             raise ConfigurationError(changes[0])
         return snapshot
 
+    def encoded_attributes(self, instance: Any) -> dict[str, bytes]:
+        """Each stored attribute of an object by its name, for comparisons. Raises ConfigurationError."""
+        stored = {name: bytes(value) for name, value in _decode_attributes(self.snapshot(instance).state).items()}
+        if encoded := stored.pop(_TAGGED, None):
+            tagged = decode_tagged(msgspec.msgpack.decode(encoded), self.cls.__module__)
+            stored |= {name: self._tagged({name: value}) for name, value in tagged.items()}
+        return stored
+
     def _is_default(self, name: str, value: Any, shape: Shape) -> bool:
         """True if an attribute need not be stored. So a constant follows the program, when that changes."""
         if name not in self._defaults or hasattr(self.cls, "__setstate__"):

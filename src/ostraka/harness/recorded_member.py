@@ -107,14 +107,14 @@ class LogWriter:
 class RecordedServer(server.Server):
     """A server with a `LogWriter`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, config: ServerConfig, *others: Any) -> None:
-        super().__init__(loop, config, *others)
+    def __init__(self, loop: asyncio.AbstractEventLoop, config: ServerConfig, *others: Any, **named: Any) -> None:
+        super().__init__(loop, config, *others, **named)
         LogWriter(self.member, ENGINES[config.consensus], events_file(config.data_dir))
 
 
 def record_on_request() -> None:
     """Let the member that this process will start write its log when a recording asks for it."""
-    server.Server = RecordedServer  # type: ignore[misc, assignment]
+    server.Server = RecordedServer  # type: ignore[misc]
 
 
 if __name__ == "__main__":

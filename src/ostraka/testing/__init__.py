@@ -1,8 +1,9 @@
 """Clusters of real processes for tests, with faults.
 
-- `plugin`   the pytest fixtures `ostraka_cluster` and `ostraka_shared_cluster`
-- `cluster`  `ClusterUnderTest`, which the fixtures return
+- `plugin`   the pytest fixtures `ostraka_cluster`, `ostraka_shared_cluster` and `ostraka_program`
+- `cluster`  `ClusterUnderTest` and `ProgramUnderTest`, which the fixtures return
 - `server`   the server of these clusters
+- `program`  runs a user's program as a member
 
 `ostraka.harness.proxies` cuts the connections between members.
 

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import START_TIMEOUT, ClusterFailed, MemberProcess
+from ostraka.harness.cluster import HOST, START_TIMEOUT, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.recording import Recorder, Recording
 from ostraka.simulation.tools.trace import Sink
@@ -21,8 +22,12 @@ from ostraka.testing.server import delay_file
 from ostraka.transport.keys import CLUSTER_KEYS_FILE
 
 SERVER: Final = (sys.executable, "-P", "-m", "ostraka.testing.server", "serve")
+PROGRAM: Final = (sys.executable, "-u", "-P", "-m", "ostraka.testing.program")
 TIMING: Final = ("--heartbeat-interval", "60", "--election-timeout", "400", "--log-level", "warn")
 LEADER_CHECK_INTERVAL: Final = 0.05  # Seconds.
+
+Argument = str | os.PathLike[str] | Callable[[MemberProcess], object]
+"""An argument of a program, or a function that returns it for each member."""
 
 AnyClient = TypeVar("AnyClient", Client, AsyncClient)
 
@@ -134,3 +139,28 @@ class ClusterUnderTest(Proxied):
             super().close()
             os.close(self._input)
             os.close(self._lifeline)
+
+
+class ProgramUnderTest(ClusterUnderTest):
+    """A cluster whose members are processes of a program with an `ostraka.Node`. It has the same faults."""
+
+    def __init__(self, directory: Path, command: Sequence[Argument], nodes: int = 3, consensus: str = "raft") -> None:
+        """`command`: a file, or `-m` and a module, and then the program's arguments."""
+        self._program: Final = command
+        super().__init__(directory, nodes, consensus)
+
+    def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
+        options = {
+            "name": node.name,
+            "data_dir": node.data,
+            "peers": [f"{each.name}={each.peer_url}" for each in self.nodes],
+            "listen_peer_urls": [f"http://{HOST}:{self._ports[node.name]}"],
+            "client_address": node.endpoint,
+            "token": "loopback",
+            "consensus": self.consensus,
+        }
+        if self.keys is not None:
+            options |= {"node_key": self.keys / f"{node.name}.key", "cluster_keys": self.keys / CLUSTER_KEYS_FILE}
+        arguments = [str(each(node) if callable(each) else each) for each in self._program]
+        node.stdin = self._input
+        node.launch([*PROGRAM, json.dumps(options, default=str), *arguments, *flags])

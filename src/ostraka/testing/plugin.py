@@ -11,12 +11,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
 if TYPE_CHECKING:
-    from ostraka.testing.cluster import ClusterUnderTest
+    from ostraka.testing.cluster import Argument, ClusterUnderTest, ProgramUnderTest
 
 MARK = "ostraka_cluster"
 
@@ -59,3 +60,27 @@ def ostraka_shared_cluster(_ostraka_session: ClusterUnderTest) -> ClusterUnderTe
     with cluster.client() as client, client.session() as session:  # A session repeats the call if a leader changes.
         session.delete(prefix="")
     return cluster
+
+
+class StartProgram(Protocol):
+    """The type of the fixture `ostraka_program`."""
+
+    def __call__(
+        self, program: Argument, *arguments: Argument, nodes: int = 3, consensus: str = "raft"
+    ) -> ProgramUnderTest:
+        """Start a process of the program for each member, and wait until all members serve."""
+
+
+@pytest.fixture
+def ostraka_program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartProgram]:
+    """A function that runs a program with an `ostraka.Node` as a cluster: `ostraka_program("app.py", nodes=3)`."""
+    from ostraka.testing.cluster import ProgramUnderTest
+
+    def start(program: Argument, *arguments: Argument, nodes: int = 3, consensus: str = "raft") -> ProgramUnderTest:
+        directory = tmp_path_factory.mktemp("ostraka")
+        cluster = clusters.enter_context(ProgramUnderTest(directory, [program, *arguments], nodes, consensus))
+        cluster.start()
+        return cluster
+
+    with ExitStack() as clusters:
+        yield start

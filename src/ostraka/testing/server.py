@@ -36,20 +36,19 @@ def _delayed(sync: Callable[..., Any], file: Path) -> Callable[..., Any]:
 
 
 def _end_with_parent() -> None:
-    sys.stdin.buffer.read()
+    os.read(0, 1)  # With `sys.stdin`, this thread would hold a lock that Python needs when the program ends.
     os._exit(1)
 
 
-def run() -> int:
-    """Run the server with the flags of this process."""
-    data_dir = Path(sys.argv[sys.argv.index("--data-dir") + 1])
+def prepare(data_dir: Path) -> None:
+    """Prepare this process for the faults and recordings of a test."""
     for name in ("fdatasync", "fsync", "pwritev"):  # The log writes with `pwritev`, which also syncs.
         if hasattr(os, name):
             setattr(os, name, _delayed(getattr(os, name), delay_file(data_dir)))
     threading.Thread(target=_end_with_parent, daemon=True).start()
     record_on_request()
-    return main()
 
 
 if __name__ == "__main__":
-    sys.exit(run())
+    prepare(Path(sys.argv[sys.argv.index("--data-dir") + 1]))
+    sys.exit(main())

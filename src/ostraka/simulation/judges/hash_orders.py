@@ -14,13 +14,16 @@ import subprocess
 import sys
 from functools import cache
 from typing import Final
+from zlib import crc32
 
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.definition import Definition, encode
+from ostraka.embed.definition import Definition
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.storage.table.memory_store import MemoryStore
 
 HASH_SEEDS: Final = (1, 2)
+
+Checksums = dict[str, int]
 
 
 def new_replica(definition: Definition) -> ReplicatedObjects:
@@ -28,8 +31,25 @@ def new_replica(definition: Definition) -> ReplicatedObjects:
     return ReplicatedObjects([definition], TrackedTable(MemoryStore(lambda callback: callback()).table(b"")), False)
 
 
-def execute(cls: type, payloads: list[bytes]) -> list[tuple[list[bytes], bytes]]:
-    """Execute lists of calls in each other process. Returns its replies, and its encoded state at the end.
+def checksums(definition: Definition, replica: ReplicatedObjects) -> Checksums:
+    """The checksums of a replica's attributes, by names such as `Hall.seats`."""
+    attributes = definition.encoded_attributes(replica.objects[definition.name].value)
+    return {f"{definition.cls.__name__}.{name}": crc32(value) for name, value in attributes.items()}
+
+
+def effects(definition: Definition, replica: ReplicatedObjects, payload: bytes) -> Checksums:
+    """Execute a list of calls. Returns the checksums of the attributes after it, and that of its replies."""
+    replies = replica.execute(payload)
+    return checksums(definition, replica) | {"the result": crc32(replies)}
+
+
+def differences(one: Checksums, other: Checksums) -> list[str]:
+    """The names whose checksums differ."""
+    return sorted({name for name, _ in one.items() ^ other.items()})
+
+
+def execute(cls: type, payloads: list[bytes]) -> list[list[Checksums]]:
+    """Execute lists of calls in each other process. Returns the `effects` of each list there.
 
     The result is empty if other processes can't import the class, as in a function or a notebook.
     """
@@ -68,8 +88,7 @@ def serve() -> None:
             try:
                 definition = Definition(pickle.loads(cls))
                 replica = new_replica(definition)
-                replies = [replica.execute(each) for each in payloads]
-                result = replies, encode(definition.snapshot(replica.objects[definition.name].value))
+                result = [effects(definition, replica, each) for each in payloads]
             except Exception as error:  # noqa: BLE001 - the class is the user's.
                 result = repr(error)
             pickle.dump(result, answers)

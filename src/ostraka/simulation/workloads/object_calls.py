@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec import Raw, inspect, msgpack
@@ -32,6 +32,7 @@ from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.judges import hash_orders
+from ostraka.simulation.judges.determinism import Determinism
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -101,11 +102,15 @@ class ObjectCalls:
         self._known = 0  # The highest position of an answered call.
         self._is_over = False
         self._reference: Final = hash_orders.new_replica(self._definition)
-        self._executed: Final[list[tuple[bytes, bytes, list[Call]]]] = []  # Each request's payload, replies and calls.
         self._position = 0  # The number of calls that the reference has executed.
         self._position_of: Final = {self._reference.checksum: 0}  # By the checksum of all replies up to there.
         world.make_application = partial(ReplicatedObjects, [self._definition], checkpoint_bytes=CHECKPOINT_BYTES)
         world.judge.replay.on_calls = self._decided
+
+    @cached_property
+    def _determinism(self) -> Determinism:
+        """The judge of the class. It is created during the run, so that its first check can fail the run."""
+        return Determinism(self._definition)
 
     # Methods that the world and the judge call.
 
@@ -137,6 +142,7 @@ class ObjectCalls:
 
     def verdict(self) -> None:
         """Check that all nodes have the same object."""
+        self._determinism.compare_other_hashes()
         expected = self._definition.snapshot(self._reference.objects[self._definition.name].value)
         for node in self._world.nodes:
             group = self._world.members[node].group
@@ -144,15 +150,8 @@ class ObjectCalls:
             found = self._definition.snapshot(self._state(group).objects[self._definition.name].value)
             assert encode(found) == encode(expected), (
                 f"the object of n{node} differs from a second execution: a method is not deterministic, or a read "
-                "changes the object"
+                f"changes the object. {self._determinism.explain(self._state(group))}"
             )
-        for replies, state in hash_orders.execute(self._definition.cls, [each[0] for each in self._executed]):
-            reason = "in a process with other hashes: don't use the order of a set, or `hash`"
-            for (_, own, calls), other in zip(self._executed, replies, strict=True):
-                assert own == other, (
-                    f"{', '.join(str(call[3]) for call in calls)} returned {own!r}, but {other!r} {reason}"
-                )
-            assert state == encode(expected), f"the object has another state {reason}"
 
     # Calls.
 
@@ -191,6 +190,8 @@ class ObjectCalls:
     def _call(self, queue: CallQueue, call: SimulatedCall, name: str, arguments: tuple[Any, ...]) -> None:
         method = self._definition.methods[name]
         encoded = method.encode_call(arguments, {})
+        if method.reads:
+            self._determinism.read(f"{self._definition.name}.{call.text}", method, encoded)
         (queue.read if method.reads else queue.call)((self._definition, method, encoded, call))
 
     def _decided(self, request: Request, calls: commands.Calls, payload: bytes) -> None:
@@ -198,12 +199,12 @@ class ObjectCalls:
         expected = decode_replies(self._reference.execute(calls.payload))
         found = decode_replies(payload)
         sent = self._sent[request.client, request.number]
-        self._executed.append((calls.payload, payload, sent))
         for place, executed in enumerate(msgpack.decode(calls.payload.removeprefix(EXACT), type=list[Raw])):
             definition, method, encoded, promise = sent[place]
             call = cast(SimulatedCall, promise)
             self._position += 1
             assert bytes(executed) == encoded, f"{call} was executed with other arguments"
+            self._determinism.write(f"{definition.name}.{call.text}", method, encoded, calls.payload.startswith(EXACT))
             self._world.judge.effects.took_effect(call, f"as call {self._position}")
             assert self._position > call.known, f"{call} was executed before a call that was answered earlier"
             call.positions.append(self._position)

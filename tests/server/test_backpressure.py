@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from ostraka.server.connections.backpressure import (
+from ostraka.server.rpc.backpressure import (
     DISCONNECT_THRESHOLD_BYTES,
     MAX_READ_COUNTS,
     MAX_STALLED_COUNTS,

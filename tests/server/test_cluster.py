@@ -295,7 +295,7 @@ def test_a_learner_answers_only_serializable_reads():
     # Go clients then ask another member. They compare the code, too.
     no = precondition("rpc not supported for learner")
     assert world.decided(STATUS, b"").isLearner
-    assert world.decided(RANGE, etcd.RangeRequest(key=b"k", serializable=True)).count == 0
+    assert world.settled(RANGE, etcd.RangeRequest(key=b"k", serializable=True)).status == Status.OK
     for path, request in (
         (RANGE, etcd.RangeRequest(key=b"k")),
         (PUT, etcd.PutRequest(key=b"k")),

@@ -19,7 +19,6 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import NotLeader, StorageError
-from ostraka.server.connections import large_requests
 from ostraka.server.connections.http import Http1Server, HttpPages
 from ostraka.server.connections.listener import FIRST_BYTES_TICKS, GrpcProtocol, Listener
 from ostraka.server.connections.probes import Probes
@@ -27,6 +26,7 @@ from ostraka.server.connections.sockets import bind
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.metrics import metrics_registry
+from ostraka.server.rpc import large_requests
 from ostraka.transport.http2 import PREFACE, Status
 from ostraka.transport.http2.client import ClientConnection, Outcome
 from ostraka.transport.http2.server import ServerCall, ServerConnection
@@ -645,8 +645,8 @@ async def test_a_long_request_is_not_cut_off(monkeypatch):
 async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):
     """Each client stays below its own limit, so only the common limit protects the memory."""
     most = 20 << 20
-    monkeypatch.setattr("ostraka.server.connections.backpressure.MAX_UNREAD_TOTAL", most)
-    monkeypatch.setattr("ostraka.server.connections.backpressure.MAX_STALLED_COUNTS", 1_000_000)
+    monkeypatch.setattr("ostraka.server.rpc.backpressure.MAX_UNREAD_TOTAL", most)
+    monkeypatch.setattr("ostraka.server.rpc.backpressure.MAX_STALLED_COUNTS", 1_000_000)
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(size)))
         ask = etcd.RangeRequest(key=b"k", serializable=True)

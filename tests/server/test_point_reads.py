@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 from ostraka.api import etcd
 from ostraka.database.commands import ReadCurrent
 from ostraka.errors import NotLeader
-from ostraka.server.kv import point_reads
-from ostraka.server.kv.point_reads import point_read_key
-from ostraka.server.kv.service import KV
+from ostraka.server.kv import default
+from ostraka.server.kv.keyspace import parse_point_read
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World
@@ -23,39 +22,39 @@ requests = st.builds(
     serializable=st.booleans(),
     range_end=st.just(b"") | st.binary(max_size=3),
     limit=st.sampled_from((0, 0, 0, 1)),
-    revision=st.sampled_from((0, 0, 0, 7)),
+    revision=st.just(0) | st.integers(-(1 << 63), (1 << 63) - 1),
     count_only=st.sampled_from((False, False, True)),
 )
 
 
 @given(requests)
 def test_only_requests_for_one_key_are_point_reads(ask):
-    found = point_read_key(ask.SerializeToString())
+    found = parse_point_read(ask.SerializeToString())
     if found is None:
-        plain = etcd.RangeRequest(key=ask.key, serializable=ask.serializable)
-        assert ask != plain or not 0 < len(ask.key) < 128
+        plain = etcd.RangeRequest(key=ask.key, revision=ask.revision, serializable=ask.serializable)
+        assert ask != plain or ask.revision < 0 or not 0 < len(ask.key) < 128
     else:
-        assert ask == etcd.RangeRequest(key=found[0], serializable=found[1])
+        assert ask == etcd.RangeRequest(key=found.key, revision=found.revision, serializable=found.serializable)
 
 
-@given(st.binary(max_size=8) | st.binary(max_size=6).map(lambda rest: b"\n" + rest))
+@given(st.binary(max_size=8) | st.binary(max_size=14).map(lambda rest: b"\n" + rest))
 def test_other_bytes_are_no_point_reads(message):
-    found = point_read_key(message)
+    found = parse_point_read(message)
     if found is not None:
-        assert etcd.RangeRequest.FromString(message) == etcd.RangeRequest(key=found[0], serializable=found[1])
+        assert etcd.RangeRequest.FromString(message) == etcd.RangeRequest(
+            key=found.key, revision=found.revision, serializable=found.serializable
+        )
 
 
 def test_replies_are_those_of_a_range():
     world = World()
-    kv = KV(world.member)
-    slow = "/test.Long/Range"
-    world.router.unary(slow, kv.range)
     for value in (b"", b"v", b"v" * 300, b"v" * 20_000):
         world.decided(PUT, etcd.PutRequest(key=b"k", value=value))
         for key in (b"k", b"missing"):
             for serializable in (True, False, True):
                 ask = etcd.RangeRequest(key=key, serializable=serializable)
-                both = [world.call(path, ask) for path in (RANGE, slow)]
+                limited = etcd.RangeRequest(key=key, serializable=serializable, limit=1)  # This is no point read.
+                both = [world.call(RANGE, each) for each in (ask, limited)]
                 world.settle()
                 [short], [long] = both
                 assert short == long and short.status == 0
@@ -86,9 +85,9 @@ def test_a_get_does_not_join_a_finished_read():
 
 
 def test_the_cache_is_limited(monkeypatch):
-    monkeypatch.setattr(point_reads, "MAX_CACHE_BYTES", 3_000)
+    monkeypatch.setattr(default, "MAX_CACHE_BYTES", 3_000)
     world = World()
-    short = world.router.routes[RANGE].unary.__self__.unary.__self__  # Behind the guard.
+    short = world.router.routes[RANGE].unary.__self__._handler.__self__._default
     for number in range(40):
         key = b"k%d" % number
         world.decided(PUT, etcd.PutRequest(key=key, value=b"v" * 100))

@@ -9,9 +9,8 @@ from ostraka.api.services import METHODS
 from ostraka.database.commands import MemberInfo, Publish, encode
 from ostraka.errors import Corruption, NotExecuted, NotLeader, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.requests import Request
-from ostraka.server.connections.backpressure import MAX_UNREAD_PER_CONNECTION
 from ostraka.server.process.version import SERVER_VERSION
-from ostraka.server.services.router import UnimplementedMethod
+from ostraka.server.rpc.backpressure import MAX_UNREAD_PER_CONNECTION
 from ostraka.transport.http2.errors import Status
 
 from .scripted import CLUSTER, ME, OTHER, REQUEST_TIMEOUT, World
@@ -259,15 +258,8 @@ def test_a_damaged_state_is_not_served_and_stops_the_member(path, request_):
     assert world.host.failed is world.group.broken
 
 
-def test_unimplemented_methods_are_refused_by_name():
-    world = World()
-    assert set(world.router.routes) == set(METHODS)
-    for path, route in world.router.routes.items():
-        if isinstance(getattr(route.stream, "__self__", None), UnimplementedMethod):
-            assert world.refused(path, b"") == (
-                Status.UNIMPLEMENTED,
-                f"ostraka: {path} is not implemented; nothing was done",
-            )
+def test_all_methods_have_handlers():
+    assert set(World().router.routes) == set(METHODS)
 
 
 def test_calls_are_counted_by_method_and_outcome():

@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.errors import NotLeader
-from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
+from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World

@@ -12,8 +12,9 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, TimedOut
 from ostraka.model.requests import Members, Request
-from ostraka.server.connections import large_requests
-from ostraka.server.rpc.keyspace_calls import MAX_OPENING_CHECKS, OPENING_CHECK_INTERVAL, port_router
+from ostraka.server.rpc import large_requests
+from ostraka.server.rpc.options import OPENING_CHECK_INTERVAL
+from ostraka.server.rpc.router import MAX_OPENING_CHECKS, port_router
 from ostraka.sharding import read_memory, shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.transport.http2.errors import Status

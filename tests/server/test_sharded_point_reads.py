@@ -2,49 +2,18 @@
 
 from __future__ import annotations
 
-from hypothesis import given
-from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from ostraka.api import etcd
 from ostraka.database.commands import Put
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
-from ostraka.server.kv import sharded_point_reads
-from ostraka.server.kv.sharded_point_reads import parse_point_read
 from ostraka.sharding.commands import ReadClock
 from tests.sharding.local_keyspace import LEDGER, RIGHT
 
 from .sharded import ORDERS, ShardedWorld
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
-
-requests = st.builds(
-    etcd.RangeRequest,
-    key=st.binary(max_size=200),
-    serializable=st.booleans(),
-    range_end=st.just(b"") | st.binary(max_size=3),
-    limit=st.sampled_from((0, 0, 0, 1)),
-    revision=st.just(0) | st.integers(-(1 << 63), (1 << 63) - 1),
-    count_only=st.sampled_from((False, False, True)),
-)
-
-
-@given(requests)
-def test_only_requests_for_one_key_are_point_reads(ask):
-    found = parse_point_read(ask.SerializeToString())
-    if found is None:
-        plain = etcd.RangeRequest(key=ask.key, revision=ask.revision, serializable=ask.serializable)
-        assert ask != plain or ask.revision < 0 or not 0 < len(ask.key) < 128
-    else:
-        assert ask == etcd.RangeRequest(**found._asdict())
-
-
-@given(st.binary(max_size=8) | st.binary(max_size=14).map(lambda rest: b"\n" + rest))
-def test_other_bytes_are_no_point_reads(message):
-    found = parse_point_read(message)
-    if found is not None:
-        assert etcd.RangeRequest.FromString(message) == etcd.RangeRequest(**found._asdict())
 
 
 def test_replies_are_those_of_a_range(monkeypatch):
@@ -59,7 +28,7 @@ def test_replies_are_those_of_a_range(monkeypatch):
                     ask = etcd.RangeRequest(key=key, revision=revision, serializable=serializable)
                     short = world.call(RANGE, ask, **ORDERS)
                     with monkeypatch.context() as without:
-                        without.setattr(sharded_point_reads, "parse_point_read", lambda message: None)
+                        without.setattr("ostraka.server.kv.keyspace.parse_point_read", lambda message: None)
                         long = world.call(RANGE, ask, **ORDERS)
                     world.finish(short)
                     world.finish(long)

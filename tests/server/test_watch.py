@@ -12,9 +12,9 @@ from ostraka.database.watch import WatchLimits
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request
-from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
+from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.services.watch.service import MIN_PROGRESS_INTERVAL, PATH, TOO_MANY_WATCHES, WATCH_OVERHEAD_BYTES
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
@@ -382,7 +382,7 @@ def test_the_end_of_a_stream_ends_its_watches(world):
     assert world.watch.watchers.count == 1
     put(world, b"k", b"v")
     assert other.taken() == ["0 at 2 | k=v 2"]
-    assert world.watch.tally.handled[Status.CANCELLED] == 1
+    assert world.member.tally(PATH).handled[Status.CANCELLED] == 1
 
 
 def test_a_client_may_close_its_sending_side(world):

@@ -255,7 +255,7 @@ class Dashboard:
         return _state(await self._clients[url].status())
 
     def _own_state(self) -> dict[str, Any]:
-        reply = Maintenance(self._member).status(etcd.StatusRequest())
+        reply = Maintenance(self._member).status()
         if isinstance(reply, tuple):
             return {"error": reply[1]}
         return _state(results.status(etcd.StatusResponse.FromString(reply)))

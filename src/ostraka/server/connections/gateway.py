@@ -28,8 +28,8 @@ from ostraka.api.gateway_paths import method_at
 from ostraka.api.json_mapping import ObjectReader
 from ostraka.api.services import Method
 from ostraka.model.ids import Instant
-from ostraka.server.connections.backpressure import unread_bytes
 from ostraka.server.process.loop_clock import now
+from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome

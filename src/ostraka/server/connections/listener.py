@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Final, cast
 
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.server.connections.backpressure import unread_bytes
 from ostraka.server.connections.decompression import DecompressionQueue
 from ostraka.server.connections.fair_scheduler import (
     BUSY_TURN_TIME,
@@ -42,9 +41,10 @@ from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, Only, RefusingRouter
 from ostraka.server.process.counters import Traffic
 from ostraka.server.process.loop_clock import LoopClock, now
+from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
-from ostraka.server.rpc.keyspace_calls import port_router
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.router import port_router
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.frames import PREFACE

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from ostraka.api.packing import pack_more_keys, pack_stream_part
-from ostraka.database.commands import DatabaseStatus, Failure, KeyValue, Range, RangeDone, ReadStatus
+from ostraka.database.commands import DatabaseStatus, Failure, KeyValue, Range, RangeDone, ReadStatus, Txn
 from ostraka.database.etcd_enums import SortTarget
 from ostraka.database.mvcc import (
     BYTES_PER_ROW_COST,
@@ -35,14 +35,15 @@ from ostraka.database.mvcc import (
 from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.model.machine import TableView
-from ostraka.node.reads.waiting import Ready
-from ostraka.server.auth.access import AccessControl
+from ostraka.server.auth.access import AccessControl, refusal_of
 from ostraka.server.kv.range_counts import RangeCounts
 from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
-from ostraka.server.rpc.calls import PendingCall, Tally, answer, refuse
+from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.runner import answer
 from ostraka.sharding.read_memory import MAX_READ_BYTES, SMALL_READ_BYTES, Share
 from ostraka.storage.table.backing import Pair, Pinned
+from ostraka.translation.operations import txn_response
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.connection import Connection
 from ostraka.transport.http2.errors import Status
@@ -86,10 +87,6 @@ RANGE_TOO_LARGE: Final[Refusal] = (
 )
 
 
-Wait = Callable[[Ready], None]
-"""Calls its argument once the applied state is recent enough for a read, or with an error."""
-
-
 class RangeReader:
     """Reads the ranges that the clients of one member request."""
 
@@ -110,33 +107,20 @@ class RangeReader:
             CLIENT_BYTES_PER_TURN if member.max_request_bytes <= MAX_UNSENT_BYTES // 2 else 0
         )
 
-    def answer(self, call: ServerCall, tally: Tally, query: Range, wait: Wait | None) -> None:
-        """Answer a range request. `wait`: waits until the state is recent enough; None: it is."""
-        self._start_when_current(_RangeRead(self, call, tally, query), wait)
+    def answer(self, rpc: Rpc, query: Range) -> None:
+        """Answer a range request."""
+        self._start(_RangeRead(self, rpc, query))
 
-    def stream(self, call: ServerCall, tally: Tally, query: Range, wait: Wait | None) -> None:
-        """Answer with a stream of parts. `wait`: as in `answer`.
-
-        The stream has a single part if only the count is requested, or if the keys are sorted by another field.
-        """
+    def stream(self, rpc: Rpc, query: Range) -> None:
+        """Answer with a stream of parts; with one part if only the count is requested, or another order of the keys."""
         whole = query.count_only or query.sort_target != SortTarget.KEY
-        self._start_when_current((_SinglePartRead if whole else _StreamedRead)(self, call, tally, query), wait)
+        self._start((_SinglePartRead if whole else _StreamedRead)(self, rpc, query))
 
-    def _start_when_current(self, reading: _RangeRead, wait: Wait | None) -> None:
-        if wait is None:
-            self.start(reading)
-        else:
-            wait(_PendingRead(self, reading).ready)
+    def answer_txn(self, rpc: Rpc, txn: Txn) -> None:
+        """Answer a read-only transaction."""
+        self._start(_TxnRead(self, rpc, txn))
 
-    def read_now(self, call: ServerCall, tally: Tally, query: Range) -> None:
-        """Answer from the local state, without a read index."""
-        self.start(_RangeRead(self, call, tally, query))
-
-    def answer_txn(self, call: ServerCall, tally: Tally, run: Callable[[], bytes | Refusal]) -> None:
-        """Answer a read-only transaction with the result of `run`, which is called in a turn that has time for it."""
-        self.start(_TxnRead(self, call, tally, run))
-
-    def start(self, reading: _RangeRead) -> None:
+    def _start(self, reading: _RangeRead) -> None:
         """Start a read from the local state, now or in a later turn."""
         self._new_reads.add(reading)
         if not self._turn_is_due:
@@ -310,18 +294,6 @@ def has_unread_reply(connection: Connection[ServerCall]) -> bool:
     return (before is not None and before.unsent > 0) or sum(map(len, connection.out)) > CLIENT_BYTES_PER_TURN
 
 
-class _PendingRead(PendingCall):
-    __slots__ = ("reader", "reading")
-
-    def __init__(self, reader: RangeReader, reading: _RangeRead) -> None:
-        super().__init__(reader.member, reading.tally, reading.call)
-        self.reader = reader
-        self.reading = reading
-
-    def read(self) -> None:
-        self.reader.start(self.reading)
-
-
 UNCOUNTED: Final = "ostraka-uncounted"
 """Metadata of reads with a limit whose replies need no `count`. So the server need not read the rest of the range."""
 
@@ -329,16 +301,16 @@ UNCOUNTED: Final = "ostraka-uncounted"
 class _RangeRead:
     """One range read."""
 
-    def __init__(self, reader: RangeReader, call: ServerCall, tally: Tally, query: Range) -> None:
+    def __init__(self, reader: RangeReader, rpc: Rpc, query: Range) -> None:
         self.cost = 0  # The cost of the last piece, in rows.
         self.sent = 0  # Bytes of the parts that were sent since the read started or resumed.
         self.took: Duration = 0  # The time of all its pieces.
         self.succeeded: bool | None = None  # None until the read has a result.
-        self.call: Final = call
+        self.call: Final = rpc.call
         self.share: Final = Share(reader.member.host.read_memory)
         self._member: Final = reader.member
         self._counts: Final = reader.counts
-        self.tally: Final = tally
+        self._rpc: Final = rpc
         self._query: Final = query
         self._pieces = self._read()
 
@@ -351,19 +323,19 @@ class _RangeRead:
         access = self._member.access
         if access.enabled and (refusal := self._permission_refusal(access)) is not None:
             self.cancel()
-            refuse(self.call, self.tally, refusal)
+            self._rpc.refuse(refusal)
             return False
         try:
             next(self._pieces)
         except StopIteration as end:
             self.succeeded = isinstance(end.value, bytes)
-            answer(self.call, self.tally, end.value)
+            answer(self._rpc, end.value)
             self.cost += len(end.value) // BYTES_PER_ROW_COST
             note_long_reply(self.call)
             return False
         except StorageError as failure:
             self._member.host.fail(failure)
-            refuse(self.call, self.tally, SERVER_STOPPED)
+            self._rpc.refuse(SERVER_STOPPED)
             return False
         finally:
             if self._member.group.table.is_refreshing():
@@ -502,8 +474,8 @@ class _StreamedRead(_RangeRead):
     continue later with a new view.
     """
 
-    def __init__(self, reader: RangeReader, call: ServerCall, tally: Tally, query: Range) -> None:
-        super().__init__(reader, call, tally, query)
+    def __init__(self, reader: RangeReader, rpc: Rpc, query: Range) -> None:
+        super().__init__(reader, rpc, query)
         self._remaining = query  # The part of the range that has not been sent yet.
         self._keys_sent = 0  # The number of keys that have been sent.
         self._keys_left: int | None = None  # The number of keys in the remaining range, if it is known.
@@ -558,7 +530,7 @@ class _StreamedRead(_RangeRead):
 
     def _send(self, pairs: list[KeyValue]) -> bool:
         """Send a part that isn't the last one. Return False if the clients have too many unread replies."""
-        call, unread, part = self.call, self.tally.unread, pack_stream_part(pack_more_keys(pairs))
+        call, unread, part = self.call, self._member.unread, pack_stream_part(pack_more_keys(pairs))
         if not unread.has_room(call, len(part)):
             return False
         call.send(part)
@@ -585,18 +557,20 @@ class _StreamedRead(_RangeRead):
 class _TxnRead(_RangeRead):
     """A read-only transaction, which is done in one piece."""
 
-    def __init__(self, reader: RangeReader, call: ServerCall, tally: Tally, run: Callable[[], bytes | Refusal]) -> None:
-        super().__init__(reader, call, tally, Range(b""))
-        self._run: Final = run
+    def __init__(self, reader: RangeReader, rpc: Rpc, txn: Txn) -> None:
+        super().__init__(reader, rpc, Range(b""))
+        self._txn: Final = txn
 
     def _permission_refusal(self, access: AccessControl) -> Refusal | None:
-        """Return None: `run` checks the permissions of the transaction."""
-        return None
+        return access.command_refusal(self.call, self._txn)
 
     def _read(self) -> Generator[None, None, bytes | Refusal]:
         self.cost = TXN_COST
         yield from ()
-        return self._run()
+        found = self._member.query(self._txn)
+        if found is None:
+            return SERVER_STOPPED
+        return refusal_of(found) if type(found) is Failure else txn_response(self._member.packer, found)
 
 
 def _take_part(pairs: deque[KeyValue]) -> list[KeyValue]:

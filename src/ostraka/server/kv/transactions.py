@@ -6,32 +6,30 @@ transaction before its `Commit`. A stream of `Run` takes the requests of both me
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import DeleteRange, Range, Reply, Txn
+from ostraka.database.commands import DeleteRange, Range, Txn
 from ostraka.database.error_messages import EMPTY_KEY
-from ostraka.errors import OstrakaError, OutcomeUnknown
-from ostraka.server.rpc.calls import Tally, parse_message, parse_request, refuse
-from ostraka.server.rpc.keyspace_calls import ShardedHandler, StreamOpener, UserCall
-from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.unimplemented import UnimplementedMethod
+from ostraka.errors import OutcomeUnknown
+from ostraka.server.kv.sharded import coordinate, packer_of
+from ostraka.server.rpc.calls import Rpc, parse_message
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps
 from ostraka.sharding.commands import ExecutedBefore, KeyRange, Write
-from ostraka.sharding.coordinator import Committed
+from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request
 from ostraka.sharding.reservations import Reservation, end_and_commit, reserve
 from ostraka.sharding.steps import Work
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
-from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, TOO_LARGE, Refusal
+from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Receiver, Route, Router, ServerCall, ServerConnection
+from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
 from ostraka.transport.http2.stream import CLOSED
-
-if TYPE_CHECKING:
-    from ostraka.node.keyspaces.sharded import OpenKeyspace
 
 REQUEST_ID_BYTES: Final = 16
 
@@ -70,184 +68,123 @@ class Transactions:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self._tally: Final = member.tally("/ostraka.v1.Transactions/Commit")
-        self._reserve: Final = member.tally("/ostraka.v1.Transactions/Reserve")
-        self.run_tally: Final = member.tally("/ostraka.v1.Transactions/Run")
         self.open_runs: Final[dict[_Run, None]] = {}
         member.on_stop.append(self._stop)
 
-    def register(self, router: Router) -> None:
-        for tally in (self._tally, self._reserve):
-            router.unary(tally.path, partial(self.refuse_default, tally))
-        router.stream(self.run_tally.path, UnimplementedMethod(self.member, self.run_tally.path, NO_KEYSPACE[1]).refuse)
-
-    def handlers(self) -> dict[str, ShardedHandler]:
-        """The handler of each method on sharded keyspaces, by its path."""
-        return {self._tally.path: self.commit, self._reserve.path: self.reserve}
-
-    def streams(self, handlers: Mapping[str, ShardedHandler]) -> dict[str, StreamOpener]:
-        """The opener of each streaming method on sharded keyspaces. `handlers`: the handlers of unary methods."""
-
-        def open_run(keyspace: OpenKeyspace, call: ServerCall) -> Receiver:
-            return _Run(self, keyspace, call, handlers)
-
-        return {self.run_tally.path: open_run}
+    def register(self, methods: Methods) -> None:
+        methods.unary("/ostraka.v1.Transactions/Commit", self.commit, parse=_parse_commit)
+        methods.unary("/ostraka.v1.Transactions/Reserve", self.reserve)
+        methods.stream("/ostraka.v1.Transactions/Run", partial(self.run, methods), ServedBy.ALL)
 
     def _stop(self) -> None:
         for run in list(self.open_runs):
             run.end_if_idle()
 
-    def refuse_default(self, tally: Tally, call: ServerCall, message: bytes) -> None:
-        """Refuse a call that names no sharded keyspace."""
-        tally.started += 1
-        refuse(call, tally, NO_KEYSPACE)
+    def run(self, methods: Methods, rpc: Rpc) -> Receiver:
+        """Serve a stream of reads and commits."""
+        if rpc.keyspace is None:
+            raise CallRefused((Status.UNIMPLEMENTED, NO_KEYSPACE[1]))
+        return _Run(self, rpc, methods)
 
-    def commit(self, keyspace: OpenKeyspace, call: ServerCall, message: bytes) -> None:
+    def commit(self, rpc: Rpc, ask: CommitFields) -> Result | Steps[Result]:
         """Commit a transaction if the keys that it has read are unchanged."""
-        ask = parse_commit(message)
-        if ask is None:
-            parsed = parse_request(self.member, self._tally, call, etcd.CommitRequest, message)
-            if parsed is None:
-                return
-            ask = _fields(parsed)
-            refusal = None
-        else:
-            self._tally.started += 1
-            refusal = self.member.admission_refusal(call)
-        refusal = refusal or self._refusal(keyspace, call, ask, message)
-        if refusal is not None:
-            refuse(call, self._tally, refusal)
-            return
-        coordinator = keyspace.coordinator
+        _check_request(rpc, ask, ask.reads, ask.writes)
+        if min(ask.revision, ask.reservation) < 0 or (ask.reads and not ask.revision):
+            return INVALID_REVISION
+        if 0 < ask.revision < rpc.sharded.first_revision:
+            return EARLIER_KEYSPACE
+        if self.member.full_members or self.member.quota:
+            puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
+            size = sum([len(each.key) + len(each.value or b"") for each in puts])
+            if puts and self.member.lacks_space(rpc.call, size):
+                return NO_SPACE
+        rpc.writes = True
+        return _commit_sharded(rpc, ask)
 
-        def begin(version: int) -> Work[Committed]:
-            committing = coordinator.commit(
-                ask.revision, ask.reads, ask.writes, ask.request, ask.first_revision, bool(ask.reservation)
-            )
-            if ask.reservation:
-                committing = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, committing)
-            return permitted(coordinator.ledger, version, committing)
-
-        def check() -> Refusal | None:
-            return self._permission_refusal(keyspace, call, ask.reads, ask.writes)
-
-        _Commit(self.member, self._tally, call, ask).begin(keyspace, check, begin)
-
-    def reserve(self, keyspace: OpenKeyspace, call: ServerCall, message: bytes) -> None:
+    def reserve(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Lock the keys of a transaction that has had several conflicts, before it reads them."""
-        ask = parse_request(self.member, self._reserve, call, etcd.ReserveRequest, message)
-        if ask is None:
-            return
         reads, writes = [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
-        refusal = self._request_refusal(ask, message, reads, writes)
-        if refusal is not None:
-            refuse(call, self._reserve, refusal)
-            return
-        coordinator = keyspace.coordinator
+        _check_request(rpc, ask, reads, writes)
+        coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Reservation]:
             reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
             return permitted_before(coordinator.ledger, version, reserving)
 
-        check = partial(self._permission_refusal, keyspace, call, reads, writes)
-        UserCall(self.member, self._reserve, call, _reserve_response, writes=False).begin(keyspace, check, begin)
-
-    def _permission_refusal(
-        self,
-        keyspace: OpenKeyspace,
-        call: ServerCall,
-        reads: Iterable[KeyRange],
-        writes: Iterable[Write | DeleteRange],
-    ) -> Refusal | None:
-        """Require the permissions to read and write these ranges."""
-        if not self.member.access.enabled:
-            return None
-        operations: tuple[Range | DeleteRange, ...] = (
-            *[Range(start, b"" if end == start + b"\0" else end or b"\0") for start, end in reads],
-            *[each if isinstance(each, DeleteRange) else DeleteRange(each.key) for each in writes],
-        )
-        return self.member.access.command_refusal(call, Txn((), operations), keyspace.keyspace.name)
-
-    def _refusal(self, keyspace: OpenKeyspace, call: ServerCall, ask: CommitFields, message: bytes) -> Refusal | None:
-        """The reason to refuse this commit, or None."""
-        refusal = self._request_refusal(ask, message, ask.reads, ask.writes)
-        if refusal is not None:
-            return refusal
-        if min(ask.revision, ask.reservation) < 0 or (ask.reads and not ask.revision):
-            return INVALID_REVISION
-        if 0 < ask.revision < keyspace.first_revision:
-            return EARLIER_KEYSPACE
-        if self.member.full_members or self.member.quota:
-            puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
-            if puts and self.member.lacks_space(call, sum([len(each.key) + len(each.value or b"") for each in puts])):
-                return NO_SPACE
-        return None
-
-    def _request_refusal(
-        self, ask: Any, message: bytes, reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]
-    ) -> Refusal | None:
-        """The reason to refuse a request to commit or to reserve these keys, or None."""
-        if len(message) > self.member.max_request_bytes:
-            return TOO_LARGE
-        if len(ask.request) != REQUEST_ID_BYTES:
-            return INVALID_REQUEST_ID
-        if ask.first_revision < 0:
-            return INVALID_REVISION
-        keys = [each.start for each in reads]
-        keys += [each.key for each in writes]
-        return None if all(keys) else (EMPTY_KEY.code, EMPTY_KEY.message)
+        return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
 
 
-class _Commit(UserCall):
-    """A call of `Commit`."""
+def _check_request(rpc: Rpc, ask: Any, reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> None:
+    """Raise CallRefused for an invalid request to commit or to reserve these keys."""
+    if rpc.keyspace is None:
+        raise CallRefused(NO_KEYSPACE)
+    rpc.check_size()
+    if len(ask.request) != REQUEST_ID_BYTES:
+        raise CallRefused(INVALID_REQUEST_ID)
+    if ask.first_revision < 0:
+        raise CallRefused(INVALID_REVISION)
+    if not (all(each.start for each in reads) and all(each.key for each in writes)):
+        raise CallRefused(EMPTY_KEY)
 
-    __slots__ = ("ask",)
 
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, ask: CommitFields) -> None:
-        super().__init__(member, tally, call, _response, writes=True)
-        self.ask = ask
+def _needs(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> Txn:
+    """A command that needs the permissions to read and write these ranges."""
+    operations: tuple[Range | DeleteRange, ...] = (
+        *[Range(start, b"" if end == start + b"\0" else end or b"\0") for start, end in reads],
+        *[each if isinstance(each, DeleteRange) else DeleteRange(each.key) for each in writes],
+    )
+    return Txn((), operations)
 
-    def denied(self, refusal: Refusal) -> None:
-        """Refuse the commit, unless an earlier call has executed it before its user lost the permission."""
-        ask, version = self.ask, self.member.access.state.version
-        if refusal[0] != Status.PERMISSION_DENIED or not version:
-            super().denied(refusal)
-            return
-        refusing = refuse_request(
-            self.keyspace.coordinator.ledger, version, ask.request, ask.first_revision or ask.revision
-        )
-        self.keyspace.run(refusing, partial(self.call.attempt, self._refused, refusal), self.abort)
 
-    def _refused(self, refusal: Refusal, found: Reply | None, error: OstrakaError | None) -> None:
-        if isinstance(found, ExecutedBefore):
-            self._done(self.keyspace, Committed(found.timestamp), None)
-        elif error is not None or found is not None:
-            self._done(self.keyspace, None, error or OutcomeUnknown("the transaction may have been executed"))
-        elif not self.ended():
-            self.refuse(refusal)
+def _commit_sharded(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
+    coordinator = rpc.sharded.coordinator
+    begin = partial(_commit_work, coordinator, ask)
+    result = yield from coordinate(rpc, partial(_needs, ask.reads, ask.writes), begin, _response)
+    version = rpc.member.access.state.version
+    if not isinstance(result, tuple) or result[0] != Status.PERMISSION_DENIED or not version:
+        return result
+    # An earlier call may have executed the commit before its user lost the permission.
+    earlier = yield Coordinate(_earlier_commit(coordinator, ask, version))
+    return result if earlier is None else _response(packer_of(rpc), earlier)
+
+
+def _commit_work(coordinator: Coordinator, ask: CommitFields, version: int) -> Work[Committed]:
+    work = coordinator.commit(
+        ask.revision, ask.reads, ask.writes, ask.request, ask.first_revision, bool(ask.reservation)
+    )
+    if ask.reservation:
+        work = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, work)
+    return permitted(coordinator.ledger, version, work)
+
+
+def _earlier_commit(coordinator: Coordinator, ask: CommitFields, version: int) -> Work[Committed | None]:
+    found = yield from refuse_request(coordinator.ledger, version, ask.request, ask.first_revision or ask.revision)
+    if isinstance(found, ExecutedBefore):
+        return Committed(found.timestamp)
+    if found is not None:
+        raise OutcomeUnknown("the transaction may have been executed")
+    return None
 
 
 class _Run:
     """A stream of `Run`, which serves one request after the other. Implements `Receiver`."""
 
-    def __init__(
-        self, service: Transactions, keyspace: OpenKeyspace, call: ServerCall, handlers: Mapping[str, ShardedHandler]
-    ) -> None:
-        self.call: Final = call
+    def __init__(self, service: Transactions, rpc: Rpc, methods: Methods) -> None:
+        self.call: Final = rpc.call
+        self._rpc: Final = rpc
         self._service: Final = service
-        self._keyspace: Final = keyspace
         # The method for each field of `RunRequest`.
         self._routes: Final = {
-            field: Route(partial(handlers[path], keyspace), None) for field, path in _RUN_METHODS.items()
+            field: Route(partial(methods.pipelines[path].serve_within, rpc), None)
+            for field, path in _RUN_METHODS.items()
         }
         self._request: _RunRequest | None = None  # The request that is being served.
-        service.run_tally.started += 1
         service.open_runs[self] = None
 
     def on_message(self, message: bytes) -> None:
         """Pass a request to the handler of its method. The stream ends if its keyspace was deleted."""
-        if self._keyspace.is_deleted:  # There may be a new one with the same name.
-            deleted = self._keyspace.keyspace.name
+        if self._rpc.sharded.is_deleted:  # There may be a new one with the same name.
+            deleted = self._rpc.sharded.keyspace.name
             self.end((Status.NOT_FOUND, f"ostraka: the keyspace {deleted} was deleted; nothing was done"))
             return
         found = parse_run_request(message)
@@ -287,20 +224,20 @@ class _Run:
 
     def on_half_close(self) -> None:
         """End the stream. The client sends no more requests, and all have their responses."""
-        self._service.run_tally.handled[Status.OK] += 1
+        self._rpc.tally.handled[Status.OK] += 1
         self._close()
         self.call.finish()
 
     def on_cancel(self) -> None:
         """Close the stream, since the client is gone."""
         if self in self._service.open_runs:
-            self._service.run_tally.handled[Status.CANCELLED] += 1
+            self._rpc.tally.handled[Status.CANCELLED] += 1
             self._close()
 
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         self._close()
-        refuse(self.call, self._service.run_tally, refusal)
+        self._rpc.refuse(refusal)
 
     def _close(self) -> None:
         self._service.open_runs.pop(self, None)
@@ -338,6 +275,10 @@ class _RunRequest(ServerCall):
         if not self.over:
             self.close()
             self._run.respond(bytes((field << 3 | 2,)) + varint(len(message)) + message)
+
+
+def _parse_commit(message: bytes) -> CommitFields:
+    return parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
 
 
 def _fields(ask: Any) -> CommitFields:

@@ -1,15 +1,12 @@
-"""Handling of gRPC calls. All services use it to parse requests, to wait for the group, and to answer or refuse."""
+"""The calls under way: their counts, their timeouts, and their replies and refusals."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf.message import DecodeError
 
-from ostraka.api.packing import Packer
-from ostraka.database.commands import Command, Failure, decode_reply, encode
 from ostraka.errors import (
     FutureRevision,
     NotLeader,
@@ -19,12 +16,14 @@ from ostraka.errors import (
     Overloaded,
     RecoveringLog,
 )
-from ostraka.model.ids import MILLISECOND, Duration, Instant
+from ostraka.model.consistency import ReadLevel
+from ostraka.model.ids import Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
 from ostraka.node.group import Answer
 from ostraka.node.metrics import Histogram
-from ostraka.server.connections.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, UnreadReplies
+from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
+from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import (
     CONNECTION_LOST,
     LEADER_CHANGED,
@@ -39,16 +38,15 @@ from ostraka.translation.refusals import (
 )
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
-from ostraka.transport.http2.server import ServerCall, UnaryHandler
+from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
+    from ostraka.node.keyspaces.sharded import OpenKeyspace
     from ostraka.server.rpc.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.
 MAX_DETAIL_LENGTH: Final = 1024  # Characters of the trailer `ostraka-detail`. Clients limit the size of trailers.
-VERSION_CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
-MAX_VERSION_CHECKS: Final = 60
-"""Maximum number of checks of the cluster version before a call is refused. They take three seconds."""
+CANCELLED: Final[Refusal] = (Status.CANCELLED, "context canceled")
 
 
 class Call(Protocol):
@@ -59,85 +57,80 @@ class Call(Protocol):
     def fail(self, code: int, message: str, trailers: Iterable[tuple[str, str]] = ()) -> None: ...
 
 
-Pack = Callable[[Packer, Any, Any], bytes | Refusal]
-"""Packs the response to a command, from the command's result and the command itself."""
-
-
-INVALID_SESSION_METADATA: Final[Refusal] = (
-    Status.INVALID_ARGUMENT,
-    "ostraka: the metadata ostraka-client, ostraka-request and ostraka-acked must be whole numbers below 2^63, "
-    "the first two of them above 0; nothing was done",
-)
-SESSIONS_NOT_SUPPORTED: Final[Refusal] = (
-    Status.UNIMPLEMENTED,
-    "ostraka: only the methods of the KV service are executed within sessions; nothing was done",
-)
-_LARGEST_ID: Final = (1 << 63) - 1
-
-
-def request_of(member: Member, call: ServerCall, command: Command) -> Request | Refusal:
-    """The request that executes a command for the caller, or the reason to refuse the call.
-
-    It has a number in the client's session if the metadata gives one.
-    """
-    if member.access.enabled:
-        permitted = member.access.for_caller(call, command)
-        if not isinstance(permitted, Command):
-            return permitted
-        command = permitted
-    payload, metadata = encode(command), call.head.metadata
-    if not metadata or "ostraka-client" not in metadata:
-        return Request(payload)
-    ids = [metadata.get(name, "") for name in ("ostraka-client", "ostraka-request", "ostraka-acked")]
-    if not all(each.isascii() and each.isdigit() and len(each) < 20 for each in ids):
-        return INVALID_SESSION_METADATA
-    client, number, acked = map(int, ids)
-    if not (0 < client <= _LARGEST_ID and 0 < number <= _LARGEST_ID and acked <= _LARGEST_ID):
-        return INVALID_SESSION_METADATA
-    return Request(payload, client, number, acked)
-
-
-def propose(member: Member, call: ServerCall, request: Request, answer: Answer) -> None:
-    """Propose the request of a call."""
-    if member.access.enabled or call.client_name:  # Without a user, the call can't be repeated for one.
-        answer = member.access.repeating(call, request, answer)
-    member.group.propose(request, answer)
-
-
 class Tally:
     """Counts of one method: its calls begun, its calls ended by gRPC status, and the durations of its unary calls."""
 
-    __slots__ = ("failures", "handled", "now", "path", "started", "successes", "unread")
+    __slots__ = ("failures", "handled", "now", "path", "started", "successes")
 
-    def __init__(self, path: str, unread: UnreadReplies[Any], clock: Clock) -> None:
+    def __init__(self, path: str, clock: Clock) -> None:
         self.path = path
-        self.unread = unread
         self.now: Callable[[], Instant] = clock.now
         self.started = 0
         self.handled = [0] * (max(Status) + 1)
         self.successes = Histogram()
         self.failures = Histogram()
 
+    def count_batch(self, calls: int, took: Duration) -> None:
+        """Count successful calls that were answered together, without an `Rpc` for each."""
+        self.started += calls
+        self.handled[0] += calls
+        self.successes.observe(took * 1e-9, calls)
 
-def finish(call: ServerCall, tally: Tally, message: bytes, executed: bool = False, now: Instant = 0) -> None:
-    """End the call with its reply. `now`: the time, if the caller has read the clock for many calls.
 
-    `executed`: the request has changed something. So if the reply can't be sent, the error must not say that nothing
-    was done.
-    """
-    size, unread = len(message), tally.unread
-    if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size):
-        if not executed:
-            refuse(call, tally, TOO_MANY_REQUESTS)
-            return
-        if size > SMALL_REPLY_BYTES:
-            refuse(call, tally, TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
-            return
-    tally.handled[0] += 1
-    tally.successes.observe(((now or tally.now()) - call.started) * 1e-9)
-    call.reply(message)
-    if size > SMALL_REPLY_BYTES or call.outbox is not None:
-        unread.total += size
+class Rpc:
+    """A call, with what the router has found out about it."""
+
+    __slots__ = ("call", "keyspace", "level", "member", "size", "tally", "writes")
+
+    def __init__(self, member: Member, tally: Tally, call: ServerCall, size: int) -> None:
+        self.member = member
+        self.tally = tally
+        self.call = call
+        self.size = size  # Bytes of the request.
+        self.keyspace: OpenKeyspace | None = None  # None: the default one.
+        self.level: ReadLevel | None = None  # None: the call names none.
+        self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
+        tally.started += 1
+
+    @property
+    def sharded(self) -> OpenKeyspace:
+        """The keyspace of a call that is known to have a sharded one."""
+        assert self.keyspace is not None, "the call is on the default keyspace"
+        return self.keyspace
+
+    def check_size(self) -> None:
+        """Raise CallRefused if the request is too large for the log."""
+        most = self.member.max_request_bytes
+        if self.size > most:
+            raise CallRefused(TOO_LARGE, f"a request of {self.size} bytes, where at most {most} are allowed")
+
+    def propose(self, request: Request, answer: Answer) -> None:
+        """Propose the caller's request in the default group."""
+        access = self.member.access
+        if access.enabled or self.call.client_name:  # Without a user, the call can't be repeated for one.
+            answer = access.repeating(self.call, request, answer)
+        self.writes = True
+        self.member.group.propose(request, answer)
+
+    def reply(self, message: bytes, now: Instant = 0) -> None:
+        """End the call with its reply. `now`: the time, if the caller has just read the clock."""
+        call, tally, size, unread = self.call, self.tally, len(message), self.member.unread
+        if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size):
+            if not self.writes:
+                self.refuse(TOO_MANY_REQUESTS)
+                return
+            if size > SMALL_REPLY_BYTES:
+                self.refuse(TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
+                return
+        tally.handled[0] += 1
+        tally.successes.observe(((now or tally.now()) - call.started) * 1e-9)
+        call.reply(message)
+        if size > SMALL_REPLY_BYTES or call.outbox is not None:
+            unread.total += size
+
+    def refuse(self, refusal: Refusal, detail: str = "", error: str = "") -> None:
+        """End the call with an error: see `refuse`."""
+        refuse(self.call, self.tally, refusal, detail, error)
 
 
 LOGIN_DETAILS: Final = {
@@ -168,14 +161,6 @@ def _as_trailer(text: str) -> str:
     return escaped[:MAX_DETAIL_LENGTH].strip()
 
 
-def answer(call: ServerCall, tally: Tally, result: bytes | Refusal) -> None:
-    """End the call with a reply or with a refusal."""
-    if isinstance(result, bytes):
-        finish(call, tally, result)
-    else:
-        refuse(call, tally, result)
-
-
 def abort_all(calls: list[ServerCall], error: Exception) -> None:
     """End the calls that share a state after an unexpected error in it. Without calls, the error stops the member."""
     if not calls:
@@ -190,79 +175,37 @@ def malformed(error: DecodeError) -> Refusal:
 
 
 class PendingCall:
-    """A call that waits for an answer of the consensus group. Each subclass handles this answer."""
+    """A call that waits, at most for the request timeout: see `Member.expire_calls`."""
 
-    __slots__ = ("call", "leader", "member", "tally")
+    __slots__ = ("_leader", "rpc")
 
-    def __init__(self, member: Member, tally: Tally, call: ServerCall) -> None:
-        self.member = member
-        self.tally = tally
-        self.call = call
-        self.leader = member.group.leader
-        member.pending_calls[self] = call.connection.now + member.request_timeout
+    def __init__(self, rpc: Rpc) -> None:
+        self.rpc = rpc
+        self._leader = 0  # The leader when the timeout began.
 
-    def ended(self) -> bool:
-        """Stop waiting, since the answer has come. Returns True if the call was already refused after its timeout."""
-        return self.member.pending_calls.pop(self, None) is None
+    def start_timeout(self, now: Instant) -> None:
+        """Begin the timeout."""
+        member = self.rpc.member
+        self._leader = member.group.leader
+        member.pending_calls[self] = now + member.request_timeout
 
-    def answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Handle the group's answer to a proposal: the state machine's reply, or an error."""
-        if self.ended():
-            return
-        try:
-            if reply is None:
-                assert error is not None, "there must be a reply or an error"
-                refuse(self.call, self.tally, self.member.refusal(error))
-            else:
-                self.replied(decode_reply(reply))
-        except Exception as unexpected:  # noqa: BLE001
-            self.abort(unexpected)
-
-    def replied(self, done: Any) -> None:
-        """Handle the state machine's reply. Subclasses that propose override this."""
-        raise AssertionError(f"{type(self).__name__} proposes nothing")
-
-    def ready(self, error: OstrakaError | None) -> None:
-        """Read the local state, which is recent enough now, or refuse the call if the read index has failed."""
-        if self.ended():
-            return
-        try:
-            if error is not None:
-                self.refuse(self.member.refusal(error))
-            else:
-                self.read()
-        except Exception as unexpected:  # noqa: BLE001
-            self.abort(unexpected)
-
-    def read(self) -> None:
-        """Read the local state, which is recent enough. Subclasses that use a read index override this."""
-        raise AssertionError(f"{type(self).__name__} reads nothing")
-
-    def refuse(self, refusal: Refusal) -> None:
-        """End the waiting call with this refusal."""
-        refuse(self.call, self.tally, refusal)
-
-    def abort(self, error: Exception) -> None:
-        """End the waiting call after an unexpected error."""
-        self.ended()
-        self.call.abort(error)
+    def stop_timeout(self) -> bool:
+        """End the timeout. Returns False if it has passed already."""
+        return self.rpc.member.pending_calls.pop(self, None) is not None
 
     def time_out(self) -> None:
         """Refuse the call, since its timeout has passed."""
-        try:
-            self.refuse(self.timeout_refusal())
-        except Exception as error:  # noqa: BLE001
-            self.abort(error)
+        self.rpc.call.attempt(self.rpc.refuse, self.timeout_refusal())
 
     def timeout_refusal(self) -> Refusal:
         """The refusal after a timeout, with its cause as far as it is known."""
-        leader = self.member.group.leader
-        if not leader:
-            return CONNECTION_LOST
-        return TIMED_OUT if leader == self.leader else LEADER_FAILED
+        leader = self.rpc.member.group.leader
+        if self.rpc.keyspace is not None or (leader and leader == self._leader):
+            return TIMED_OUT
+        return LEADER_FAILED if leader else CONNECTION_LOST
 
 
-def refusal_of(error: OstrakaError, failed: OstrakaError | None) -> Refusal:
+def refusal_for_error(error: OstrakaError, failed: OstrakaError | None) -> Refusal:
     """The refusal that etcd gives for this error. `failed`: the error that ended this member, if any."""
     match error:
         case NotLeader():
@@ -281,119 +224,6 @@ def refusal_of(error: OstrakaError, failed: OstrakaError | None) -> Refusal:
             return LEADER_CHANGED if failed is None else SERVER_STOPPED
 
 
-def local_handler(
-    member: Member, path: str, kind: Any, respond: Callable[[Any], bytes | Refusal], learner: bool = False
-) -> Callable[[ServerCall, bytes], None]:
-    """A handler for a method that this member answers from its own state. `respond` gets the parsed request.
-
-    `learner`: True if learners serve the method, too.
-    """
-    tally = member.tally(path)
-
-    def handle(call: ServerCall, message: bytes) -> None:
-        ask = parse_request(member, tally, call, kind, message, learner)
-        if ask is not None:
-            answer(call, tally, respond(ask))
-
-    return handle
-
-
-def command_handler(
-    member: Member,
-    path: str,
-    kind: Any,
-    command_of: Callable[[Any], Command | Refusal],
-    pack: Pack,
-    refused_as: Status | None = None,
-    acknowledge: Callable[[Answer, bytes | None, OstrakaError | None], None] | None = None,
-) -> Callable[[ServerCall, bytes], None]:
-    """A handler for a method that becomes one command in the log.
-
-    `command_of` gets the parsed request. `refused_as`: the status for all errors of the database, in place of their own
-    status. `acknowledge` gets the answer to the command, and passes it on when the client may know it.
-    """
-    tally = member.tally(path)
-
-    def handle(call: ServerCall, message: bytes) -> None:
-        ask = parse_request(member, tally, call, kind, message)
-        if ask is None:
-            return
-        command = TOO_LARGE if len(message) > member.max_request_bytes else command_of(ask)
-        if not isinstance(command, Command):
-            refuse(call, tally, command)
-            return
-        if "ostraka-client" in call.head.metadata:
-            refuse(call, tally, SESSIONS_NOT_SUPPORTED)
-            return
-        permitted = member.access.for_caller(call, command)
-        if not isinstance(permitted, Command):
-            refuse(call, tally, permitted if refused_as is None else (refused_as, permitted[1]))
-            return
-        ordering = _CommandCall(member, tally, call, command, pack, refused_as)
-        answered = ordering.answered if acknowledge is None else partial(call.attempt, acknowledge, ordering.answered)
-        propose(member, call, Request(encode(permitted)), answered)
-
-    return handle
-
-
-def linearizable_handler(
-    member: Member, path: str, kind: Any, respond: Callable[[ServerCall, Any], bytes | Refusal]
-) -> Callable[[ServerCall, bytes], None]:
-    """A handler for a linearizable read.
-
-    `respond` gets the call and its parsed request once the local state is recent enough. It also checks permissions.
-    """
-    tally = member.tally(path)
-
-    def handle(call: ServerCall, message: bytes) -> None:
-        ask = parse_request(member, tally, call, kind, message)
-        if ask is not None:
-            member.group.read_index(_ReadCall(member, tally, call, ask, respond).ready)
-
-    return handle
-
-
-def when_available(member: Member, is_too_early: Callable[[], bool], handler: UnaryHandler) -> UnaryHandler:
-    """A handler that first waits until the members of a new cluster have agreed on a sufficient command version."""
-    clock = member.host.clock
-
-    def handle(call: ServerCall, message: bytes, checks: int = MAX_VERSION_CHECKS) -> None:
-        if checks and is_too_early() and not call.over:
-            clock.call_at(
-                clock.now() + VERSION_CHECK_INTERVAL, partial(call.attempt, handle, call, message, checks - 1)
-            )
-        else:
-            handler(call, message)
-
-    return handle
-
-
-def parse_request(
-    member: Member,
-    tally: Tally,
-    call: ServerCall,
-    kind: Any,
-    message: bytes,
-    learner: bool = False,
-    admitted: bool = False,
-) -> Any:
-    """The parsed request of a new call, or None if the call was refused.
-
-    `learner`: True if learners serve the method, too. `admitted`: the caller has checked if this member serves it.
-    """
-    tally.started += 1
-    try:
-        ask = kind.FromString(message)
-    except DecodeError as error:
-        refuse(call, tally, malformed(error))
-        return None
-    refusal = None if admitted else member.admission_refusal(call, learner)
-    if refusal is not None:
-        refuse(call, tally, refusal)
-        return None
-    return ask
-
-
 def parse_message(kind: Any, message: bytes, end: Callable[[Refusal], None]) -> Any:
     """The parsed message of a stream, or None after `end` was called because it is malformed."""
     try:
@@ -401,51 +231,3 @@ def parse_message(kind: Any, message: bytes, end: Callable[[Refusal], None]) -> 
     except DecodeError as error:
         end(malformed(error))
         return None
-
-
-class _CommandCall(PendingCall):
-    __slots__ = ("command", "pack", "refused_as")
-
-    def __init__(
-        self,
-        member: Member,
-        tally: Tally,
-        call: ServerCall,
-        command: Command,
-        pack: Pack,
-        refused_as: Status | None,
-    ) -> None:
-        super().__init__(member, tally, call)
-        self.command = command
-        self.pack = pack
-        self.refused_as = refused_as
-
-    def replied(self, done: Any) -> None:
-        if isinstance(done, Failure):
-            status = done.code if self.refused_as is None else self.refused_as
-            refuse(self.call, self.tally, (status, done.message))
-        else:
-            packed = self.pack(self.member.packer, done, self.command)
-            if isinstance(packed, bytes):
-                finish(self.call, self.tally, packed, True)
-            else:
-                refuse(self.call, self.tally, packed)
-
-
-class _ReadCall(PendingCall):
-    __slots__ = ("ask", "respond")
-
-    def __init__(
-        self,
-        member: Member,
-        tally: Tally,
-        call: ServerCall,
-        ask: Any,
-        respond: Callable[[ServerCall, Any], bytes | Refusal],
-    ) -> None:
-        super().__init__(member, tally, call)
-        self.ask = ask
-        self.respond = respond
-
-    def read(self) -> None:
-        answer(self.call, self.tally, self.respond(self.call, self.ask))

@@ -1,8 +1,8 @@
 """The rule for unexpected errors: outside of replicated state, an error fails only its own call.
 
 The call ends with `INTERNAL`, and the member logs and counts the error. This holds for gRPC and the JSON gateway, for
-unary calls and streams. `ServerCall` guards the handlers, and `PendingCall` the answers of the group. Every other
-callback or timer that continues a call must be wrapped in `ServerCall.guarded`.
+unary calls and streams. `ServerCall` guards the handlers, and `runner` their steps. Every other callback or timer
+that continues a call must be wrapped in `ServerCall.guarded`.
 
 All other errors stop the member (`Server.unexpected`): those of the engines, of `apply` and of background tasks. After
 such an error, the state in memory may be wrong. So everything that enters the log is checked and bounded before.

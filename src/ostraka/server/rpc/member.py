@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api.packing import Packer
@@ -12,10 +13,12 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
-from ostraka.server.connections.backpressure import UnreadReplies
-from ostraka.server.connections.large_requests import LargeRequests
-from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, Call, PendingCall, Tally, refusal_of
-from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, Refusal
+from ostraka.server.rpc.backpressure import UnreadReplies
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Tally, refusal_for_error
+from ostraka.server.rpc.large_requests import LargeRequests
+from ostraka.server.rpc.steps import CallRefused
+from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal
+from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
@@ -23,6 +26,15 @@ if TYPE_CHECKING:
     from ostraka.node.keyspaces.sharded import Keyspaces
     from ostraka.server.services.cluster.snapshot import StartBackup
     from ostraka.server.services.watch.service import Watch
+
+
+class ServedBy(Enum):
+    """The members that serve a call. Each value includes the earlier ones."""
+
+    VOTERS = 0
+    LEARNERS = 1
+    RECOVERING = 2  # Members during log recovery.
+    ALL = 3  # Members without a leader, although the call requires one.
 
 
 class Member:
@@ -129,24 +141,27 @@ class Member:
 
     def tally(self, path: str) -> Tally:
         """The counts of the method with this path."""
-        return self.tallies.setdefault(path, Tally(path, self.unread, self.host.clock))
+        return self.tallies.setdefault(path, Tally(path, self.host.clock))
 
     @property
     def is_learner(self) -> bool:
         """True if this member doesn't vote. Then it refuses most calls, so that clients use other members."""
         return self.id in self.group.meta.members.learners
 
-    def admission_refusal(self, call: Call, learner: bool = False) -> Refusal | None:
-        """The reason to refuse a call before it is served, or None.
+    @property
+    def admits_all(self) -> bool:
+        """True if `admission_refusal` refuses no call now, as usual."""
+        return self.group.leader != 0 and not self.group.log_damage and not self.is_learner
 
-        Refused are all calls during log recovery, calls that require a leader while none is known, and calls to a
-        learner unless `learner` is true.
-        """
-        if self.group.log_damage:
+    def admission_refusal(self, head: RequestHead, served_by: ServedBy) -> Refusal | None:
+        """The reason why this member does not serve a call now, or None."""
+        if served_by is ServedBy.ALL:
+            return None
+        if self.group.log_damage and served_by is not ServedBy.RECOVERING:
             return LOG_RECOVERY
-        if not learner and self.is_learner:
+        if served_by is ServedBy.VOTERS and self.is_learner:
             return NOT_FOR_LEARNERS
-        if call.head.metadata.get("hasleader") == "true" and not self.group.leader:
+        if not self.group.leader and head.metadata.get("hasleader") == "true":
             return NO_LEADER
         return None
 
@@ -214,6 +229,13 @@ class Member:
             self.host.fail(failure)
             return None
 
+    def read(self, query: Any) -> Any:
+        """Read the applied state for a handler. Raises CallRefused if it can't be read."""
+        found = self.query(query)
+        if found is None:
+            raise CallRefused(SERVER_STOPPED)
+        return found
+
     def count_ranges(self, duration: Duration, succeeded: bool, ranges: int = 1) -> None:
         """Count the time in which this number of ranges was read from the applied state."""
         if ranges:
@@ -222,7 +244,7 @@ class Member:
 
     def refusal(self, error: OstrakaError) -> Refusal:
         """The refusal that etcd gives for this error."""
-        return refusal_of(error, self.failed)
+        return refusal_for_error(error, self.failed)
 
     def expire_calls(self, now: Instant) -> None:
         """Refuse the calls whose timeout has passed. Their requests may still be executed."""

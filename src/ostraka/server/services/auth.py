@@ -13,38 +13,24 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from ostraka.api import etcd
-from ostraka.api.packing import Packer
-from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database import commands, error_messages
 from ostraka.database.auth import ROOT, ROOT_PERMISSION, AuthState
-from ostraka.database.commands import AuthDone, Command, DatabaseStatus, Failure, Permission, ReadStatus, encode
+from ostraka.database.commands import Command, Failure, Permission, ReadStatus
 from ostraka.database.tokens import token_digest
 from ostraka.database.users import Caller
-from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND
-from ostraka.model.requests import Request
-from ostraka.node.group import Answer
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
 from ostraka.server.auth.simple_tokens import SimpleTokens, new_letters
-from ostraka.server.rpc.calls import (
-    PendingCall,
-    command_handler,
-    finish,
-    linearizable_handler,
-    local_handler,
-    parse_request,
-    refuse,
-    when_available,
-)
-from ostraka.server.rpc.keyspace_calls import DEFAULT
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.commands import execute, wait_for_version
 from ostraka.server.rpc.member import Member
-from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
+from ostraka.server.rpc.options import keyspace_named_by
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, Propose, ReadIndex, Result, Steps, Wait
+from ostraka.translation.refusals import TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall, UnaryHandler
 
 log = logging.getLogger("ostraka.auth")
 
@@ -82,48 +68,44 @@ class Auth:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self.tally: Final = member.tally(f"{PATH}Authenticate")  # The counts of Authenticate.
 
-    def register(self, router: Router) -> None:
-        member = self.member
-        router.unary(
-            f"{PATH}AuthStatus", local_handler(member, f"{PATH}AuthStatus", etcd.AuthStatusRequest, self.status)
-        )
-        router.unary(self.tally.path, self.authenticate)
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{PATH}AuthStatus", self.status)
+        methods.unary(f"{PATH}Authenticate", self.authenticate)
         for name, command_of in _COMMANDS.items():
-            path = PATH + name
-            handler: UnaryHandler = partial(self._change, path, command_of)
-            if "password" in METHODS[path].request.DESCRIPTOR.fields_by_name:
-                handler = self._hashing(path, handler)
-            router.unary(path, self._when_available(handler))
-        for name, answer in (
-            ("UserGet", _get_user),
-            ("UserList", _list_users),
-            ("RoleGet", _get_role),
-            ("RoleList", _list_roles),
-        ):
-            path = PATH + name
-            handler = linearizable_handler(member, path, METHODS[path].request, partial(self._read, answer))
-            router.unary(path, self._when_available(handler))
+            methods.unary(PATH + name, partial(self._change, command_of))
+        reads = {"UserGet": _get_user, "UserList": _list_users, "RoleGet": _get_role, "RoleList": _list_roles}
+        for name, respond in reads.items():
+            methods.unary(PATH + name, partial(self._read, respond))
 
-    def status(self, ask: Any) -> bytes | Refusal:
+    def status(self, rpc: Rpc, ask: Any) -> bytes:
         """Return the status of authentication and the auth revision."""
         state = self.member.access.state
         return self._pack(etcd.AuthStatusResponse(enabled=state.enabled, authRevision=state.revision))
 
-    def _when_available(self, handler: UnaryHandler) -> UnaryHandler:
-        access = self.member.access
-        return when_available(self.member, lambda: access.state.unavailable == error_messages.NO_USERS_YET, handler)
+    def _is_too_early(self) -> bool:
+        return self.member.access.state.unavailable == error_messages.NO_USERS_YET
 
-    # Changes of users and roles.
+    def _pack(self, response: Any) -> bytes:
+        return self.member.packer.header(self.member.read(ReadStatus()).revision) + bytes(response.SerializeToString())
 
-    def _change(
-        self, path: str, command_of: Callable[[Any], Command | Refusal], call: ServerCall, message: bytes
-    ) -> None:
+    # Users and roles.
+
+    def _change(self, command_of: Callable[[Any], Command | Refusal], rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change users or roles. The client gets the answer when no sharded keyspace accepts older permissions."""
-        make = partial(self._command, command_of, keyspace_named_by(call))
-        handler = command_handler(self.member, path, METHODS[path].request, make, _done, acknowledge=self._acknowledge)
-        handler(call, message)
+        yield from wait_for_version(rpc, self._is_too_early)
+        if getattr(ask, "password", ""):
+            if len(ask.password.encode()) > MAX_PASSWORD_BYTES:
+                return PASSWORD_TOO_LONG
+            hash_password = partial(self.member.access.passwords.hash, ask.password)
+            digest = yield Wait(lambda done: hash_password(done) or done(None), has_timeout=False)
+            if digest is None:
+                return TOO_MANY_REQUESTS
+            ask.hashedPassword = b64encode(digest).decode()
+        done = yield from execute(rpc, self._command(command_of, keyspace_named_by(rpc.call) or "", ask))
+        if self.member.keyspaces is not None:
+            yield Wait(self.member.keyspaces.end_old_permissions)
+        return done if isinstance(done, Failure) else self.member.packer.header(done.revision)
 
     def _command(self, command_of: Callable[[Any], Command | Refusal], keyspace: str, ask: Any) -> Command | Refusal:
         state = self.member.access.state
@@ -137,145 +119,62 @@ class Auth:
             return command
         return commands.InKeyspace(keyspace, command)
 
-    def _acknowledge(self, answer: Answer, reply: bytes | None, error: OstrakaError | None) -> None:
-        keyspaces = self.member.keyspaces
-        if reply is None or keyspaces is None:
-            answer(reply, error)
-        else:
-            keyspaces.end_old_permissions(partial(answer, reply, error))
-
-    def _hashing(self, path: str, handler: UnaryHandler) -> UnaryHandler:
-        """A handler that replaces the password in the request by its hash, and passes the request to `handler`."""
-        kind, tally = METHODS[path].request, self.member.tally(path)
-
-        def handle(call: ServerCall, message: bytes) -> None:
-            try:
-                ask = kind.FromString(message)
-            except DecodeError:
-                handler(call, message)  # `handler` refuses the malformed request.
-                return
-
-            def hashed(digest: bytes) -> None:
-                ask.password, ask.hashedPassword = "", b64encode(digest).decode()
-                handler(call, ask.SerializeToString())
-
-            if not ask.password:
-                handler(call, message)
-                return
-            access = self.member.access
-            refusal = PASSWORD_TOO_LONG if len(ask.password.encode()) > MAX_PASSWORD_BYTES else None
-            if refusal is not None or not access.passwords.hash(ask.password, call.guarded(hashed)):
-                tally.started += 1
-                refuse(call, tally, refusal or TOO_MANY_REQUESTS)
-
-        return handle
-
-    # Reading users and roles.
-
-    def _read(
-        self, answer: Callable[[AuthState, Caller, Any, str], Any], call: ServerCall, ask: Any
-    ) -> bytes | Refusal:
+    def _read(self, respond: Callable[[AuthState, Caller, Any, str], Any], rpc: Rpc, ask: Any) -> Steps[Result]:
+        yield from wait_for_version(rpc, self._is_too_early)
+        yield ReadIndex()
         access = self.member.access
         if access.state.unavailable is not None:
-            return refusal_of(access.state.unavailable)
-        caller = access.identify(call) if access.enabled else Caller()
+            return access.state.unavailable
+        caller = access.identify(rpc.call) if access.enabled else Caller()
         if not isinstance(caller, Caller):
             return caller
-        found = answer(access.state, caller, ask, keyspace_named_by(call))
-        return refusal_of(found) if isinstance(found, Failure) else self._pack(found)
-
-    def _pack(self, response: Any) -> bytes | Refusal:
-        overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        if overview is None:
-            return SERVER_STOPPED
-        return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
+        found = respond(access.state, caller, ask, keyspace_named_by(rpc.call) or "")
+        return found if isinstance(found, Failure) else self._pack(found)
 
     # Logins.
 
-    def authenticate(self, call: ServerCall, message: bytes) -> None:
+    def authenticate(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Check a user's password, and answer with a new token."""
-        ask = parse_request(self.member, self.tally, call, etcd.AuthenticateRequest, message)
-        if ask is not None:
-            self.member.group.read_index(_Login(self, call, ask).ready)
+        yield ReadIndex()
+        token = ""
+        while not token:  # After each change of users or roles, the user may have another password.
+            revision = self.member.access.state.revision
+            yield from self._check_password(ask.name, ask.password, rpc.call.client_address)
+            if revision == self.member.access.state.revision:
+                token = yield from self._new_token(ask.name, revision)
+        return self._pack(etcd.AuthenticateResponse(token=token))
 
-    def check_password(self, call: ServerCall, ask: Any) -> None:
-        """Check the password after a read index, so that this member's users are up to date."""
+    def _check_password(self, name: str, password: str, address: str) -> Steps[None]:
         access = self.member.access
-        state, user = access.state, access.state.user(ask.name)
-        if not state.enabled:
-            refuse(call, self.tally, refusal_of(error_messages.AUTH_NOT_ENABLED))
-        elif user is not None and not user.password:
-            refuse(call, self.tally, NO_PASSWORD_USER)
-        else:
-            stored, checked = None if user is None else user.password, partial(self._checked, call, ask, state.revision)
-            access.passwords.check(ask.name, stored, ask.password, call.client_address, call.guarded(checked))
-
-    def _checked(self, call: ServerCall, ask: Any, revision: int, is_correct: bool | None) -> None:
-        """Handle the result of the password check. `revision`: the auth revision when the check began."""
-        access, tally = self.member.access, self.tally
-        if is_correct is False:
-            log.warning("a login as %.200r from %s failed: wrong name or password", ask.name, call.client_address)
+        user = access.state.user(name)
+        if not access.state.enabled:
+            raise CallRefused(error_messages.AUTH_NOT_ENABLED)
+        if user is not None and not user.password:
+            raise CallRefused(NO_PASSWORD_USER)
+        stored = None if user is None else user.password
+        is_correct = yield Wait(partial(access.passwords.check, name, stored, password, address), has_timeout=False)
+        if is_correct is None:
+            raise CallRefused(TOO_MANY_REQUESTS)
         if not is_correct:
-            refuse(call, tally, TOO_MANY_REQUESTS if is_correct is None else LOGIN_FAILED)
-        elif access.state.revision != revision:
-            self.check_password(call, ask)  # The user may have another password now.
-        elif isinstance(access.tokens, SimpleTokens):
-            letters = new_letters()
-            command = commands.TokenCreate(ask.name, token_digest(letters), access.tokens.lifetime // SECOND, revision)
-            self.member.group.propose(Request(encode(command)), _TokenCreation(self, call, ask, letters).answered)
-        elif access.tokens.can_sign:
-            self.answer_login(call, access.tokens.sign(ask.name, revision))
-        else:
-            refuse(call, tally, NO_SIGNING_KEY)
+            log.warning("a login as %.200r from %s failed: wrong name or password", name, address)
+            raise CallRefused(LOGIN_FAILED)
 
-    def answer_login(self, call: ServerCall, token: str) -> None:
-        """Answer a successful login."""
-        reply = self._pack(etcd.AuthenticateResponse(token=token))
-        if isinstance(reply, bytes):
-            finish(call, self.tally, reply)
-        else:
-            refuse(call, self.tally, reply)
-
-
-class _Login(PendingCall):
-    """A login that waits for a read index."""
-
-    __slots__ = ("ask", "service")
-
-    def __init__(self, service: Auth, call: ServerCall, ask: Any) -> None:
-        super().__init__(service.member, service.tally, call)
-        self.service = service
-        self.ask = ask
-
-    def read(self) -> None:
-        self.service.check_password(self.call, self.ask)
-
-
-class _TokenCreation(_Login):
-    """A login that waits until its token is in the log."""
-
-    __slots__ = ("letters",)
-
-    def __init__(self, service: Auth, call: ServerCall, ask: Any, letters: str) -> None:
-        super().__init__(service, call, ask)
-        self.letters = letters
-
-    def replied(self, done: Any) -> None:
+    def _new_token(self, name: str, revision: int) -> Steps[str]:
+        """A token for this user; "" if the auth revision has changed meanwhile."""
+        tokens = self.member.access.tokens
+        if not isinstance(tokens, SimpleTokens):
+            if not tokens.can_sign:
+                raise CallRefused(NO_SIGNING_KEY)
+            return tokens.sign(name, revision)
+        letters = new_letters()
+        done = yield Propose(commands.TokenCreate(name, token_digest(letters), tokens.lifetime // SECOND, revision))
         if done == error_messages.AUTH_OLD_REVISION:
-            self.service.check_password(self.call, self.ask)
-        elif isinstance(done, Failure):
-            self.refuse(refusal_of(done))
-        else:
-            tokens, token = self.member.access.tokens, f"{self.letters}.{done.index}"
-            assert isinstance(tokens, SimpleTokens), "only simple tokens are created in the log"
-            tokens.created(token)
-            self.service.answer_login(self.call, token)
-
-
-def keyspace_named_by(call: ServerCall) -> str:
-    """The sharded keyspace that the call names; "": the default one."""
-    name = call.head.metadata.get(KEYSPACE, DEFAULT)
-    return "" if name == DEFAULT else name
+            return ""
+        if isinstance(done, Failure):
+            raise CallRefused(done)
+        token = f"{letters}.{done.index}"
+        tokens.created(token)
+        return token
 
 
 def _add_user(ask: Any) -> Command | Refusal:
@@ -319,10 +218,6 @@ _COMMANDS: Final[dict[str, Callable[[Any], Command | Refusal]]] = {
     "RoleRevokePermission": lambda ask: commands.RoleRevokePermission(ask.role, ask.key, ask.range_end),
 }
 """The methods that change users and roles, with the command for each request."""
-
-
-def _done(packer: Packer, done: AuthDone, command: Command) -> bytes:
-    return packer.header(done.revision)
 
 
 def _get_user(state: AuthState, caller: Caller, ask: Any, _keyspace: str) -> Any:

@@ -9,13 +9,14 @@ Evidence: tests/server/test_buckets.py.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
 from ostraka.buckets.placement import PARTITIONS
-from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed, Found, Get, Scan, Scanned, Session
+from ostraka.buckets.requests import BucketRequest, Change, Changed, Found, Get, Scan, Scanned, Session
 from ostraka.buckets.ring_changes import drop, join, leave
 from ostraka.database.buckets import not_found, quorum_error
 from ostraka.database.commands import (
@@ -31,22 +32,22 @@ from ostraka.database.commands import (
     ListBuckets,
     Put,
     ReadStatus,
-    encode,
 )
 from ostraka.database.error_messages import NO_BUCKETS_WITH_PBFT, NO_BUCKETS_YET
 from ostraka.database.users import Caller
-from ostraka.errors import Conflict, NoSpace, OstrakaError, Overloaded, Refused
+from ostraka.errors import Conflict, NoSpace, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.model.requests import Request
 from ostraka.server.auth.access import refusal_of
-from ostraka.server.auth.second_check import SecondCheck
-from ostraka.server.rpc.calls import PendingCall, Tally, finish, parse_request, refuse, when_available
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.calls import CANCELLED, Rpc
+from ostraka.server.rpc.commands import wait_for_version
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, CallTimedOut, Pause, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.translation.buckets import Tokens, bucket_message, operation_of, type_named, value_message
 from ostraka.translation.refusals import TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.transport.http2.server import ServerCall
 
 _SERVICE: Final = "/ostraka.v1.Buckets"
 DEFAULT_REPLICAS: Final = 3  # Number of replicas of a new bucket, if the request has none.
@@ -89,21 +90,17 @@ class Buckets:
         self._sessions: Final = Tokens(member.cluster_id, "session", Session)
         self._contexts: Final = Tokens(member.cluster_id, "context", Seen)
 
-    def register(self, router: Router) -> None:
-        for name, kind, propose in (
-            ("Create", etcd.BucketCreateRequest, self.create),
-            ("Delete", etcd.BucketDeleteRequest, lambda ask: DeleteBucket(_short(ask.name))),
-            ("ChangeRing", etcd.BucketChangeRingRequest, self.change_ring),
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{_SERVICE}/Create", partial(self._execute, self.create))
+        methods.unary(f"{_SERVICE}/Delete", partial(self._execute, lambda ask: DeleteBucket(_short(ask.name))))
+        methods.unary(f"{_SERVICE}/ChangeRing", partial(self._execute, self.change_ring))
+        methods.unary(f"{_SERVICE}/List", self.list, ServedBy.LEARNERS)
+        for name, make, pack in (
+            ("Get", self._get, self._found),
+            ("Change", self._change, self._found),
+            ("Scan", self._scan, self._scanned),
         ):
-            handler = self._command_handler(name, kind, propose)
-            router.unary(f"{_SERVICE}/{name}", when_available(self.member, self._is_too_early, handler))
-        router.unary(f"{_SERVICE}/List", self.list)
-        for name, kind, make, pack in (
-            ("Get", etcd.BucketGetRequest, self._get, self._found),
-            ("Change", etcd.BucketChangeRequest, self._change, self._found),
-            ("Scan", etcd.BucketScanRequest, self._scan, self._scanned),
-        ):
-            router.unary(f"{_SERVICE}/{name}", self._data_handler(name, kind, make, pack))
+            methods.unary(f"{_SERVICE}/{name}", partial(self._serve_values, name, make, pack), ServedBy.LEARNERS)
 
     # The buckets and their ring.
 
@@ -112,24 +109,31 @@ class Buckets:
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         return overview is not None and overview.cluster_version < VERSION_11 and not self.member.group.byzantine
 
-    def _command_handler(
-        self, name: str, kind: Any, command_of: Callable[[Any], Command]
-    ) -> Callable[[ServerCall, bytes], None]:
-        """A handler for a method that becomes one command in the log. `command_of` may raise Refused."""
-        member, tally = self.member, self.member.tally(f"{_SERVICE}/{name}")
-
-        def handle(call: ServerCall, message: bytes) -> None:
-            ask = parse_request(member, tally, call, kind, message)
-            if ask is None:
-                return
-            if member.group.byzantine:
-                refuse(call, tally, refusal_of(NO_BUCKETS_WITH_PBFT))
-            elif self._is_too_early():
-                refuse(call, tally, refusal_of(NO_BUCKETS_YET))
-            else:
-                member.group.read_index(_CommandCall(member, tally, call, partial(command_of, ask)).ready)
-
-        return handle
+    def _execute(self, command_of: Callable[[Any], Command], rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Change the buckets or the ring. `command_of` sees the newest state, and may raise Refused."""
+        member, buckets = self.member, self.member.buckets
+        yield from wait_for_version(rpc, self._is_too_early)
+        if member.group.byzantine:
+            return NO_BUCKETS_WITH_PBFT
+        if self._is_too_early():
+            return NO_BUCKETS_YET
+        yield ReadIndex()
+        try:
+            command = command_of(ask)
+        except Refused as error:
+            return Status.INVALID_ARGUMENT, f"ostraka: {error}"
+        before = _known(member).buckets
+        if isinstance(command, CreateBucket) and buckets is not None:
+            yield Wait(buckets.with_session_key)
+        done = yield Propose(command)
+        if isinstance(done, Failure):
+            return done
+        if isinstance(command, DeleteBucket) and buckets is not None:
+            yield Wait(partial(buckets.announce_deletion, before), has_timeout=False)
+        response = b""
+        if isinstance(done, BucketCreated):
+            response = etcd.BucketCreateResponse(bucket=bucket_message(done.bucket)).SerializeToString()
+        return member.packer.header(0) + response
 
     def create(self, ask: Any) -> Command:
         """The command that creates a bucket. Quorums that are missing in the request are majorities."""
@@ -156,29 +160,26 @@ class Buckets:
         what = "member of the cluster" if ask.action == etcd.BucketChangeRingRequest.JOIN else "member of the ring"
         raise Refused(f"{ask.member:x} is no {what}: see `ostraka bucket ring`; nothing was done")
 
-    def list(self, call: ServerCall, message: bytes) -> None:
+    def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """List the buckets and the ring: the newest state, or without a leader the last one that this member knew."""
-        member, tally = self.member, self.member.tally(f"{_SERVICE}/List")
-        if parse_request(member, tally, call, etcd.BucketListRequest, message, learner=True) is None:
-            return
-        if member.group.leader:
-            waiting, clock = _ListCall(member, tally, call, self._list), member.host.clock
-            member.group.read_index(call.guarded(waiting.ready))
-            # This has no effect after the answer.
-            clock.call_at(clock.now() + MAX_STATE_WAIT, partial(call.attempt, waiting.ready, None))
-        else:
-            self._list(call, tally)
-
-    def _list(self, call: ServerCall, tally: Tally) -> None:
         member = self.member
+        if member.group.leader:
+            with suppress(CallTimedOut):
+                yield Wait(partial(self._try_read_index, lambda: True))
         known = _known(member)
-        visible = [each for each in known.buckets if _is_visible(member, call, each.name)]
+        visible = [each for each in known.buckets if _is_visible(member, rpc.call, each.name)]
         response = etcd.BucketListResponse(
             buckets=[bucket_message(each) for each in sorted(visible, key=lambda each: each.name)],
             members=[] if known.ring is None else _members(known.ring),
             replica=self._replica(),
         )
-        finish(call, tally, member.packer.header(0) + response.SerializeToString())
+        return member.packer.header(0) + bytes(response.SerializeToString())
+
+    def _try_read_index(self, gives_up: Callable[[], bool], done: Callable[[], None]) -> None:
+        """Call `done` after a read index, even a failed one, or after `MAX_STATE_WAIT` if this member `gives_up`."""
+        clock = self.member.host.clock
+        self.member.group.read_index(lambda error: done())
+        clock.call_at(clock.now() + MAX_STATE_WAIT, lambda: done() if gives_up() else None)
 
     def _replica(self) -> Any:
         status = None if self.member.buckets is None else self.member.buckets.status()
@@ -195,28 +196,67 @@ class Buckets:
 
     # Values.
 
-    def _data_handler(
-        self, name: str, kind: Any, make: MakeRequest, pack: PackReply
-    ) -> Callable[[ServerCall, bytes], None]:
-        """A handler for a method about the values of one bucket, which `kind.bucket` names."""
-        member, tally = self.member, self.member.tally(f"{_SERVICE}/{name}")
+    def _serve_values(self, method: str, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Pass a request about the values of one bucket to the replica."""
+        member, most = self.member, self.member.max_request_bytes
+        if member.access.enabled and _permission_error(member, method, rpc.call, ask) is not None:
+            yield from self._check_permission_again(method, rpc, ask)
+        if rpc.size > most and _content_size(method, ask) > most:
+            return TOO_LARGE
+        rpc.writes = method == "Change"
+        if rpc.writes and _needs_space(ask.operation) and member.lacks_space(rpc.call, rpc.size):
+            raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
+        try:
+            bucket = self._open_bucket(ask.bucket)
+            if bucket is None:
+                bucket = yield from self._find_bucket(ask.bucket)
+            try:
+                request = make(bucket, ask)
+            except Refused as refused:
+                return Status.INVALID_ARGUMENT, f"ostraka: {refused}"
+            reply = yield Wait(partial(self._ask, rpc.call, request))
+        except CallTimedOut:
+            done = "it may have been executed" if rpc.writes else "nothing was changed"
+            return Status.UNAVAILABLE, f"ostraka: the replicas have not answered in time: {done}"
+        except StorageError:
+            raise
+        except OstrakaError as error:
+            status = next((status for kind, status in _STATUS if isinstance(error, kind)), Status.UNAVAILABLE)
+            raise CallRefused((status, f"ostraka: {error}"), error=type(error).__name__) from None
+        return member.packer.header(0) + pack(bucket, reply)
 
-        def handle(call: ServerCall, message: bytes) -> None:
-            ask = parse_request(member, tally, call, kind, message, learner=True)
-            if ask is None:
-                return
-            if member.access.enabled and _permission_error(member, name, call, ask) is not None:
-                tally.started -= 1  # The second check counts the call.
-                again = partial(handle, call, message)
-                _PermissionCheck(member, tally, call, lambda: _permission_error(member, name, call, ask), again).begin()
-            elif len(message) > member.max_request_bytes and _content_size(name, ask) > member.max_request_bytes:
-                refuse(call, tally, TOO_LARGE)
-            elif name == "Change" and _needs_space(ask.operation) and member.lacks_space(call, len(message)):
-                refuse(call, tally, _NO_SPACE, error=NoSpace.__name__)
-            else:
-                _DataCall(member, tally, call, ask, make, pack).begin()
+    def _check_permission_again(self, method: str, rpc: Rpc, ask: Any) -> Steps[None]:
+        """A member that is cut off decides by the permissions that it knew last. With a leader, it is only slow."""
+        late: Refusal | None = None
+        try:
+            yield Wait(partial(self._try_read_index, lambda: not self.member.group.leader))
+        except CallTimedOut as error:
+            late = error.refusal
+        refusal = _permission_error(self.member, method, rpc.call, ask) or late
+        if refusal is not None or rpc.call.over:
+            raise CallRefused(refusal or CANCELLED)
 
-        return handle
+    def _open_bucket(self, name: str) -> Bucket | None:
+        return None if self.member.buckets is None else self.member.buckets.get(name)
+
+    def _find_bucket(self, name: str) -> Steps[Bucket]:
+        """Look for a bucket that this member does not know in the newest state."""
+        missing = refusal_of(not_found(name))
+        try:
+            yield ReadIndex()
+        except OstrakaError:
+            reason = f"this member knows no bucket {name[:80]!r}, and can't reach a majority of the members"
+            missing = Status.UNAVAILABLE, f"ostraka: {reason} to look for it; nothing was done"
+        yield Pause(0)  # The replica gets the new state first.
+        while (bucket := self._open_bucket(name)) is None:
+            if name not in [each.name for each in _known(self.member).buckets]:
+                raise CallRefused(missing)
+            yield Pause(OPENING_PAUSE)  # It is the first bucket, so this member is still opening its replica.
+        return bucket
+
+    def _ask(self, call: ServerCall, request: BucketRequest, done: Callable[..., None]) -> None:
+        assert self.member.buckets is not None, "it has found the bucket"
+        call.on_cancel = self.member.buckets.ask(request, done)
 
     def _get(self, bucket: Bucket, ask: Any) -> Get:
         _check_quorum(bucket, "read", ask.read)
@@ -307,163 +347,6 @@ class Buckets:
         ]
         response = etcd.BucketScanResponse(pairs=pairs, next=reply.next, session=self._session_token(reply.session))
         return bytes(response.SerializeToString())
-
-
-class _ListCall(PendingCall):
-    """A call that lists the buckets. It is answered also if this member can't get the newest state."""
-
-    __slots__ = ("answer",)
-
-    def __init__(
-        self, member: Member, tally: Tally, call: ServerCall, answer: Callable[[ServerCall, Tally], None]
-    ) -> None:
-        super().__init__(member, tally, call)
-        self.answer = answer
-
-    def ready(self, error: OstrakaError | None) -> None:
-        if not self.ended():
-            self.answer(self.call, self.tally)
-
-    def refuse(self, refusal: Refusal) -> None:
-        """Answer the call after its timeout."""
-        self.answer(self.call, self.tally)
-
-
-class _PermissionCheck(SecondCheck):
-    """The second check of a refused call. A member that is cut off decides by the permissions that it knew last."""
-
-    __slots__ = ()
-
-    def begin(self) -> None:
-        super().begin()
-        clock = self.member.host.clock
-        clock.call_at(clock.now() + MAX_STATE_WAIT, self.call.guarded(self._stop_waiting))
-
-    def _stop_waiting(self) -> None:
-        if not self.member.group.leader:  # Otherwise the cluster is only slow.
-            self.ready(None)  # Without effect after the answer.
-
-    def ready(self, error: OstrakaError | None) -> None:
-        if not self.ended():
-            self.call.attempt(self.read)
-
-    def timeout_refusal(self) -> Refusal:
-        return self.check() or super().timeout_refusal()
-
-
-class _CommandCall(PendingCall):
-    """A call that changes the buckets or the ring. The command is made from a state that is recent enough."""
-
-    __slots__ = ("before", "make")
-
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, make: Callable[[], Command]) -> None:
-        super().__init__(member, tally, call)
-        self.make = make
-        self.before: tuple[Bucket, ...] = ()  # The buckets before a deletion.
-
-    def read(self) -> None:
-        try:
-            command = self.make()
-        except Refused as error:
-            self.refuse((Status.INVALID_ARGUMENT, f"ostraka: {error}"))
-            return
-        again, buckets = _CommandCall(self.member, self.tally, self.call, self.make), self.member.buckets
-        if isinstance(command, DeleteBucket):
-            again.before = _known(self.member).buckets
-        propose = partial(self.member.group.propose, Request(encode(command)), again.answered)
-        if isinstance(command, CreateBucket) and buckets is not None:
-            buckets.with_session_key(propose)
-        else:
-            propose()
-
-    def replied(self, done: Any) -> None:
-        if isinstance(done, Failure):
-            self.refuse(refusal_of(done))
-            return
-        response = b""
-        if isinstance(done, BucketCreated):
-            response = etcd.BucketCreateResponse(bucket=bucket_message(done.bucket)).SerializeToString()
-        answer = partial(finish, self.call, self.tally, self.member.packer.header(0) + response, True)
-        if self.before and self.member.buckets is not None:
-            self.member.buckets.announce_deletion(self.before, partial(self.call.attempt, answer))
-        else:
-            answer()
-
-
-class _DataCall(PendingCall):
-    """A call about the values of a bucket."""
-
-    __slots__ = ("ask", "make", "pack")
-
-    def __init__(
-        self, member: Member, tally: Tally, call: ServerCall, ask: Any, make: MakeRequest, pack: PackReply
-    ) -> None:
-        super().__init__(member, tally, call)
-        self.ask = ask
-        self.make = make
-        self.pack = pack
-
-    def begin(self) -> None:
-        """Pass the request to the replica. A member that does not know the bucket first asks for newer settings."""
-        buckets = self.member.buckets
-        bucket = None if buckets is None else buckets.get(self.ask.bucket)
-        if bucket is None:
-            self.member.group.read_index(self._settings_read)
-        else:
-            self._run(bucket)
-
-    def _settings_read(self, error: OstrakaError | None) -> None:
-        self.member.host.clock.call_soon(partial(self.call.attempt, self._look_again, error))  # After the replica.
-
-    def _look_again(self, error: OstrakaError | None) -> None:
-        buckets = self.member.buckets
-        bucket = None if buckets is None else buckets.get(self.ask.bucket)
-        if bucket is not None:
-            self._run(bucket)
-        elif self in self.member.pending_calls and self._is_opening():
-            clock = self.member.host.clock
-            clock.call_at(clock.now() + OPENING_PAUSE, partial(self.call.attempt, self._look_again, error))
-        elif self.ended():
-            return
-        elif error is not None:
-            name = self.ask.bucket[:80]
-            self.refuse(
-                (
-                    Status.UNAVAILABLE,
-                    f"ostraka: this member knows no bucket {name!r}, and can't reach a majority of the members to look "
-                    "for it; nothing was done",
-                )
-            )
-        else:
-            self.refuse(refusal_of(not_found(self.ask.bucket)))
-
-    def _is_opening(self) -> bool:
-        """True if the bucket exists, but this member is still opening its replica, because it is the first one."""
-        return any(each.name == self.ask.bucket for each in _known(self.member).buckets)
-
-    def _run(self, bucket: Bucket) -> None:
-        assert self.member.buckets is not None, "it has found the bucket"
-        try:
-            request = self.make(bucket, self.ask)
-        except Refused as error:
-            if not self.ended():
-                self.refuse((Status.INVALID_ARGUMENT, f"ostraka: {error}"))
-            return
-        self.call.on_cancel = self.member.buckets.ask(request, partial(self.call.attempt, self._done, bucket))
-
-    def _done(self, bucket: Bucket, reply: BucketReply | None, error: OstrakaError | None) -> None:
-        if self.ended():
-            return
-        if error is not None:
-            status = next((status for kind, status in _STATUS if isinstance(error, kind)), Status.UNAVAILABLE)
-            refuse(self.call, self.tally, (status, f"ostraka: {error}"), error=type(error).__name__)
-        else:
-            response = self.member.packer.header(0) + self.pack(bucket, reply)
-            finish(self.call, self.tally, response, isinstance(reply, Changed))
-
-    def timeout_refusal(self) -> Refusal:
-        done = "it may have been executed" if self.tally.path.endswith("/Change") else "nothing was changed"
-        return Status.UNAVAILABLE, f"ostraka: the replicas have not answered in time: {done}"
 
 
 def _permission_error(member: Member, method: str, call: ServerCall, ask: Any) -> Refusal | None:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from ostraka.api import etcd
-from ostraka.server.rpc.calls import local_handler, malformed, refuse
-from ostraka.server.rpc.member import Member
-from ostraka.translation.refusals import Refusal
+from ostraka.server.rpc.calls import Rpc, parse_message
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import Result
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
 _WATCH: Final = "/grpc.health.v1.Health/Watch"
@@ -26,11 +25,11 @@ class Health:
         self.watchers: Final[dict[_Watcher, None]] = {}
         member.on_stop.append(self._stop)
 
-    def register(self, router: Router) -> None:
-        router.unary(_CHECK, local_handler(self.member, _CHECK, etcd.HealthCheckRequest, self.check))
-        router.stream(_WATCH, lambda call: _Watcher(self, call))
+    def register(self, methods: Methods) -> None:
+        methods.unary(_CHECK, self.check)
+        methods.stream(_WATCH, partial(_Watcher, self), ServedBy.ALL)
 
-    def check(self, ask: Any) -> bytes | Refusal:
+    def check(self, rpc: Rpc, ask: Any) -> Result:
         """The status of the whole server, whose service name is empty. As in etcd, it serves unless it has failed."""
         if ask.service:
             return Status.NOT_FOUND, "unknown service"
@@ -49,30 +48,26 @@ class Health:
 class _Watcher:
     """A stream that sends the status twice: at its start, and when this member is about to stop."""
 
-    def __init__(self, health: Health, call: ServerCall) -> None:
+    def __init__(self, health: Health, rpc: Rpc) -> None:
         self._health: Final = health
-        self._call: Final = call
-        self._tally: Final = health.member.tally(_WATCH)
-        self._tally.started += 1
+        self._rpc: Final = rpc
 
     def on_message(self, message: bytes) -> None:
         """Send the status of the service that the client has named."""
-        try:
-            ask = etcd.HealthCheckRequest.FromString(message)
-        except DecodeError as error:
-            refuse(self._call, self._tally, malformed(error))
+        ask = parse_message(etcd.HealthCheckRequest, message, self._rpc.refuse)
+        if ask is None:
             return
         self._say(_KIND.SERVICE_UNKNOWN if ask.service else self._health.status)
         if not ask.service:
             self._health.watchers[self] = None
-        self._call.pause()  # A client may send only one request.
+        self._rpc.call.pause()  # A client may send only one request.
 
     def on_half_close(self) -> None:
         """Do nothing: the watch continues."""
 
     def on_cancel(self) -> None:
         """End the watch, since the client is gone."""
-        self._tally.handled[Status.CANCELLED] += 1
+        self._rpc.tally.handled[Status.CANCELLED] += 1
         self._health.watchers.pop(self, None)
 
     def on_drained(self) -> None:
@@ -81,9 +76,9 @@ class _Watcher:
     def stop(self) -> None:
         """Report that this member no longer serves, and end the stream."""
         self._say(_KIND.NOT_SERVING)
-        self._tally.handled[Status.OK] += 1
-        self._call.finish()
+        self._rpc.tally.handled[Status.OK] += 1
+        self._rpc.call.finish()
         del self._health.watchers[self]
 
     def _say(self, status: int) -> None:
-        self._call.send(_KIND(status=status).SerializeToString())
+        self._rpc.call.send(_KIND(status=status).SerializeToString())

@@ -15,31 +15,21 @@ from ostraka.database.commands import (
     CreateKeyspace,
     DatabaseStatus,
     DeleteKeyspace,
-    Done,
     Failure,
     Keyspace,
-    KeyspaceCreated,
     ListKeyspaces,
     ReadStatus,
-    encode,
 )
 from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
-from ostraka.errors import OstrakaError, Refused
+from ostraka.errors import Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
-from ostraka.model.requests import Request
-from ostraka.server.auth.access import refusal_of
-from ostraka.server.rpc.calls import (
-    PendingCall,
-    Tally,
-    answer,
-    finish,
-    linearizable_handler,
-    parse_request,
-    refuse,
-    when_available,
-)
-from ostraka.server.rpc.keyspace_calls import OPENING, OPENING_CHECK_INTERVAL, ShardedCall, find_keyspace
-from ostraka.server.rpc.member import Member
+from ostraka.server.kv.sharded import packer_of
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.commands import wait_for_version
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_keyspace
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import Coordinate, Pause, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -55,9 +45,8 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Work
-from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall, UnaryHandler
 
 if TYPE_CHECKING:
     from ostraka.node.keyspaces.sharded import OpenKeyspace
@@ -83,75 +72,71 @@ class Keyspaces:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self._create: Final = member.tally(f"{_SERVICE}/Create")
-        self._delete: Final = member.tally(f"{_SERVICE}/Delete")
-        self._list: Final = member.tally(f"{_SERVICE}/List")
-        self._list_newest: Final = linearizable_handler(member, self._list.path, etcd.KeyspaceListRequest, self.list)
 
-    def register(self, router: Router) -> None:
-        member = self.member
-        router.unary(self._create.path, when_available(member, self._is_too_early, self.create))
-        router.unary(self._delete.path, self.delete)
-        router.unary(self._list.path, self._serve_list)
-        for name, kind, work_of, pack in (
-            ("Describe", etcd.KeyspaceDescribeRequest, lambda coordinator, ask: coordinator.snapshot(), _description),
-            ("Split", etcd.KeyspaceSplitRequest, _split, _changed),
-            ("Merge", etcd.KeyspaceMergeRequest, _merge, _changed),
-            ("Move", etcd.KeyspaceMoveRequest, _move, _changed),
-            ("Raise", etcd.KeyspaceRaiseRequest, self._raise, lambda keyspace, packer, done: packer.header(done)),
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{_SERVICE}/Create", self.create)
+        methods.unary(f"{_SERVICE}/Delete", self.delete)
+        methods.unary(
+            f"{_SERVICE}/List", self.list, lambda rpc, _: ServedBy.LEARNERS if _is_eventual(rpc) else ServedBy.VOTERS
+        )
+        for name, work_of, pack in (
+            ("Describe", lambda coordinator, ask: coordinator.snapshot(), _description),
+            ("Split", _split, _changed),
+            ("Merge", _merge, _changed),
+            ("Move", _move, _changed),
+            ("Raise", self._raise, lambda keyspace, packer, done: packer.header(done)),
         ):
-            router.unary(f"{_SERVICE}/{name}", self._handler(name, kind, work_of, pack))
+            methods.unary(f"{_SERVICE}/{name}", partial(self._coordinate, work_of, pack))
 
     def _is_too_early(self) -> bool:
         """True if a member of this cluster may not know sharded keyspaces yet."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         return overview is not None and overview.cluster_version < VERSION_11
 
-    def create(self, call: ServerCall, message: bytes) -> None:
+    def create(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Create a sharded keyspace."""
-        ask = parse_request(self.member, self._create, call, etcd.KeyspaceCreateRequest, message)
-        if ask is None:
-            return
+        yield from wait_for_version(rpc, self._is_too_early)
         group = self.member.group
         if not ask.sharded:
-            refuse(call, self._create, NOT_SHARDED)
-        elif group.byzantine:
-            refuse(call, self._create, refusal_of(NO_KEYSPACES_WITH_PBFT))
-        elif self._is_too_early():
-            refuse(call, self._create, refusal_of(NO_KEYSPACES_YET))
-        else:
-            data_groups = ask.data_groups or DEFAULT_DATA_GROUPS
-            command = CreateKeyspace(ask.name, data_groups, tuple(ask.splits), group.meta.members.voters)
-            group.propose(Request(encode(command)), _Create(self.member, self._create, call).answered)
+            return NOT_SHARDED
+        if group.byzantine:
+            return NO_KEYSPACES_WITH_PBFT
+        if self._is_too_early():
+            return NO_KEYSPACES_YET
+        data_groups = ask.data_groups or DEFAULT_DATA_GROUPS
+        done = yield Propose(CreateKeyspace(ask.name, data_groups, tuple(ask.splits), group.meta.members.voters))
+        if isinstance(done, Failure):
+            return done
+        response = etcd.KeyspaceCreateResponse(keyspace=_message(done.keyspace))
+        return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def delete(self, call: ServerCall, message: bytes) -> None:
+    def delete(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Delete a sharded keyspace."""
-        ask = parse_request(self.member, self._delete, call, etcd.KeyspaceDeleteRequest, message)
-        if ask is None:
-            return
-        if self.member.group.byzantine:
-            refuse(call, self._delete, refusal_of(NO_KEYSPACES_WITH_PBFT))
-        elif self._is_too_early():
-            refuse(call, self._delete, refusal_of(NO_KEYSPACE_CHANGES_YET))
-        else:
-            self.member.group.read_index(
-                partial(call.attempt, _Delete(self.member, self._delete, call).begin, ask.name)
-            )
+        member = self.member
+        if member.group.byzantine:
+            return NO_KEYSPACES_WITH_PBFT
+        if self._is_too_early():
+            return NO_KEYSPACE_CHANGES_YET
+        yield ReadIndex()
+        if member.read(ReadStatus()).cluster_version < VERSION_12:
+            done = yield Propose(DeleteKeyspace(ask.name))
+            return done if isinstance(done, Failure) else member.packer.header(0)
+        while (keyspace := find_keyspace(member, ask.name)) == OPENING:
+            yield Pause(OPENING_CHECK_INTERVAL)
+        if any(kind == AlarmKind.CORRUPT for kind, _ in member.read(ReadStatus()).alarms):
+            return CORRUPT  # It could be closed, but not deleted.
+        if isinstance(keyspace, tuple):
+            return keyspace
+        assert member.keyspaces is not None, "it has this keyspace"
+        rpc.writes = True
+        yield Wait(partial(member.keyspaces.delete, keyspace))
+        return member.packer.header(0)
 
-    def _serve_list(self, call: ServerCall, message: bytes) -> None:
-        """List the keyspaces after a read index, or at once at the level eventual."""
-        if call.head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL:
-            self._list_newest(call, message)
-            return
-        ask = parse_request(self.member, self._list, call, etcd.KeyspaceListRequest, message, learner=True)
-        if ask is not None:
-            answer(call, self._list, self.list(call, ask))
-
-    def list(self, call: ServerCall, ask: Any) -> bytes | Refusal:
-        """List the sharded keyspaces by name."""
-        known = self.member.query(ListKeyspaces())
-        if known is None:
-            return SERVER_STOPPED
+    def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """List the sharded keyspaces by name: after a read index, or at once at the level eventual."""
+        if not _is_eventual(rpc):
+            yield ReadIndex()
+        known = self.member.read(ListKeyspaces())
         keyspaces = [_message(each) for each in sorted(known, key=lambda each: each.name)]
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
@@ -168,83 +153,19 @@ class Keyspaces:
         yield from coordinator.compact(raised.timestamp)  # It fails only if this revision is compacted already.
         return raised.timestamp
 
-    def _handler(self, name: str, kind: Any, work_of: MakeWork, pack: PackResult) -> UnaryHandler:
-        """A handler for a method about one keyspace, which `kind.name` names."""
-        member, tally = self.member, self.member.tally(f"{_SERVICE}/{name}")
-
-        def handle(call: ServerCall, message: bytes) -> None:
-            ask = parse_request(member, tally, call, kind, message)
-            if ask is not None:
-                member.group.read_index(_KeyspaceCall(member, tally, call, ask, work_of, pack).ready)
-
-        return handle
-
-
-class _Create(PendingCall):
-    __slots__ = ()
-
-    def replied(self, done: KeyspaceCreated | Failure) -> None:
-        if isinstance(done, Failure):
-            self.refuse(refusal_of(done))
-        else:
-            response = etcd.KeyspaceCreateResponse(keyspace=_message(done.keyspace))
-            finish(self.call, self.tally, self.member.packer.header(0) + response.SerializeToString(), True)
-
-
-class _Delete(PendingCall):
-    __slots__ = ()
-
-    def begin(self, name: str, error: OstrakaError | None) -> None:
-        """Delete the keyspace that has this name after a read index."""
-        member = self.member
-        if self not in member.pending_calls:
-            return  # The call was refused after its timeout.
-        status: DatabaseStatus | None = member.query(ReadStatus())
-        keyspace = find_keyspace(member, name) if error is None else member.refusal(error)
-        if status is not None and status.cluster_version < VERSION_12:
-            member.group.propose(Request(encode(DeleteKeyspace(name))), self.answered)
-        elif status is not None and any(kind == AlarmKind.CORRUPT for kind, _ in status.alarms):
-            self.answered(encode(CORRUPT), None)  # It could be closed, but not deleted.
-        elif keyspace == OPENING and error is None:
-            clock = member.host.clock
-            clock.call_at(clock.now() + OPENING_CHECK_INTERVAL, self.call.guarded(partial(self.begin, name, None)))
-        elif isinstance(keyspace, tuple):
-            self.ended()
-            self.refuse(keyspace)
-        else:
-            assert member.keyspaces is not None, "it has this keyspace"
-            member.keyspaces.delete(keyspace, self._deleted)
-
-    def _deleted(self, error: OstrakaError | None) -> None:
-        self.answered(encode(Done()) if error is None else None, error)
-
-    def replied(self, done: Done | Failure) -> None:
-        if isinstance(done, Failure):
-            self.refuse(refusal_of(done))
-        else:
-            finish(self.call, self.tally, self.member.packer.header(0), True)
-
-
-class _KeyspaceCall(PendingCall):
-    """A call about one keyspace, which waits until this member knows all keyspaces."""
-
-    __slots__ = ("ask", "pack", "work_of")
-
-    def __init__(
-        self, member: Member, tally: Tally, call: ServerCall, ask: Any, work_of: MakeWork, pack: PackResult
-    ) -> None:
-        super().__init__(member, tally, call)
-        self.ask = ask
-        self.work_of = work_of
-        self.pack = pack
-
-    def read(self) -> None:
-        keyspace = find_keyspace(self.member, self.ask.name)
+    def _coordinate(self, work_of: MakeWork, pack: PackResult, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Run a work on the keyspace that the request names, once this member knows all keyspaces."""
+        yield ReadIndex()
+        keyspace = find_keyspace(self.member, ask.name)
         if isinstance(keyspace, tuple):
-            self.refuse(keyspace)
-        else:
-            waiting = ShardedCall(self.member, self.tally, self.call, partial(self.pack, keyspace), writes=False)
-            waiting.run(keyspace, self.work_of(keyspace.coordinator, self.ask))
+            return keyspace
+        rpc.keyspace = keyspace
+        done = yield Coordinate(work_of(keyspace.coordinator, ask))
+        return done if isinstance(done, Failure) else pack(keyspace, packer_of(rpc), done)
+
+
+def _is_eventual(rpc: Rpc) -> bool:
+    return rpc.call.head.metadata.get(CONSISTENCY) == Consistency.EVENTUAL
 
 
 def _split(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from ostraka.api import schema
 from ostraka.api.services import METHODS
-from ostraka.server.rpc.calls import Tally, malformed, refuse
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.calls import Rpc, parse_message
+from ostraka.server.rpc.member import ServedBy
+from ostraka.server.rpc.router import Methods
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
 
 VERSIONS: Final = ("v1", "v1alpha")
 
@@ -19,46 +17,38 @@ VERSIONS: Final = ("v1", "v1alpha")
 class Reflection:
     """The reflection service of one member."""
 
-    def __init__(self, member: Member) -> None:
-        self.member: Final = member
-
-    def register(self, router: Router) -> None:
+    def register(self, methods: Methods) -> None:
         for version in VERSIONS:
             path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
-            tally = self.member.tally(path)
-            router.stream(path, lambda call, tally=tally: _ReflectionStream(call, tally))  # type: ignore[misc]
+            methods.stream(path, _ReflectionStream, ServedBy.ALL)
 
 
 class _ReflectionStream:
     """One stream, with a response for each request."""
 
-    def __init__(self, call: ServerCall, tally: Tally) -> None:
-        self._call: Final = call
-        self._tally: Final = tally
-        self._method: Final = METHODS[call.path]
-        tally.started += 1
+    def __init__(self, rpc: Rpc) -> None:
+        self._rpc: Final = rpc
+        self._method: Final = METHODS[rpc.call.path]
 
     def on_message(self, message: bytes) -> None:
-        try:
-            ask = self._method.request.FromString(message)
-        except DecodeError as error:
-            refuse(self._call, self._tally, malformed(error))
+        ask = parse_message(self._method.request, message, self._rpc.refuse)
+        if ask is None:
             return
         response = self._method.response(valid_host=ask.host, original_request=ask)
         _answer(response, ask)
-        self._call.send(response.SerializeToString())
-        if self._call.unsent:
-            self._call.pause()  # The client must read before it sends more.
+        self._rpc.call.send(response.SerializeToString())
+        if self._rpc.call.unsent:
+            self._rpc.call.pause()  # The client must read before it sends more.
 
     def on_half_close(self) -> None:
-        self._tally.handled[Status.OK] += 1
-        self._call.finish()
+        self._rpc.tally.handled[Status.OK] += 1
+        self._rpc.call.finish()
 
     def on_cancel(self) -> None:
-        self._tally.handled[Status.CANCELLED] += 1
+        self._rpc.tally.handled[Status.CANCELLED] += 1
 
     def on_drained(self) -> None:
-        self._call.resume()
+        self._rpc.call.resume()
 
 
 def _answer(response: Any, ask: Any) -> None:

@@ -1,19 +1,14 @@
-"""The router with all services of a member. Methods of etcd that we don't have are refused by name."""
+"""The router with all services of a member."""
 
 from __future__ import annotations
 
-from ostraka.api.services import METHODS
 from ostraka.model.ids import Duration
 from ostraka.model.signing import ATTESTED_BY
-from ostraka.server.auth.guard import Guard
-from ostraka.server.kv.leveled_kv import LeveledKV
 from ostraka.server.kv.service import KV
-from ostraka.server.kv.sharded_kv import ShardedKV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
-from ostraka.server.rpc.keyspace_calls import sharded_routes
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.unimplemented import UnimplementedMethod
+from ostraka.server.rpc.router import Methods
 from ostraka.server.services.auth import Auth
 from ostraka.server.services.buckets import Buckets
 from ostraka.server.services.cluster.hashing import Hashing
@@ -30,7 +25,7 @@ from ostraka.server.services.reflection import Reflection
 from ostraka.server.services.sessions import Sessions
 from ostraka.server.services.signed import Signed
 from ostraka.server.services.watch.service import Watch
-from ostraka.server.services.watch.sharded import ShardedWatches
+from ostraka.server.services.watch.sharded import KeyspaceWatches
 from ostraka.transport.http2.server import Router
 
 
@@ -39,25 +34,15 @@ def router_of(member: Member, progress_interval: Duration = WATCH_PROGRESS_INTER
 
     `progress_interval`: the time between two progress notifications, for watches that request them.
     """
-    router = Router()
+    methods = Methods(member)
     if member.group.byzantine:
-        router.fields.append((ATTESTED_BY, b"%x" % member.id))
+        methods.router.fields.append((ATTESTED_BY, b"%x" % member.id))
     queue = LockQueue(member.host, member.group, member.access)
     member.on_stop.append(queue.stop)
     watch = Watch(member, progress_interval)
-    kv, transactions = KV(member), Transactions(member)
-    data = (kv, Lease(member), watch, Sessions(member), Signed(member, watch), transactions)
-    keyspaces = (Keyspaces(member), Buckets(member))
-    services = (*data, *keyspaces, Election(member, queue), Lock(member, queue), Cluster(member), Maintenance(member))
-    snapshots = Snapshots(member)
-    for service in (*services, Hashing(member), snapshots, Auth(member), Health(member), Reflection(member)):
-        service.register(router)
-    for path in METHODS:
-        member.tally(path)  # The metrics have all methods from the start.
-        if path not in router.routes:
-            router.stream(path, UnimplementedMethod(member, path).refuse)
-    handlers = {**ShardedKV(member, kv).handlers(), **transactions.handlers(), **snapshots.handlers()}
-    streams = {watch.tally.path: ShardedWatches(member, progress_interval).open, **transactions.streams(handlers)}
-    sharded = sharded_routes(member, handlers, streams)
-    Guard(member, sharded, LeveledKV(member, kv).handlers()).install(router)
-    return router
+    data = (KV(member), Transactions(member), Lease(member), Sessions(member), Keyspaces(member), Buckets(member))
+    waiting = (KeyspaceWatches(watch), Signed(member, watch), Election(member, queue), Lock(queue))
+    cluster = (Cluster(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
+    for service in (*data, *waiting, *cluster, Health(member), Reflection()):
+        service.register(methods)
+    return methods.router

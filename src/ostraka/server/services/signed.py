@@ -9,24 +9,26 @@ The events of a watch are final, so they are not ordered again. Each member sign
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 import msgspec
-from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
 from ostraka.database.watch import ChangeBatch, Watcher
-from ostraka.errors import OstrakaError, PermissionDenied
+from ostraka.errors import PermissionDenied
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign
 from ostraka.node.group import propose_signed
-from ostraka.server.rpc.calls import PendingCall, Tally, finish, malformed, refuse
+from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, Result, Steps, Wait
 from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.translation.refusals import TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.transport.http2.server import ServerCall
 
 SIGNING_COST_BYTES: Final = 64 << 10
 """The bytes that could be sent in the time of making one signature.
@@ -48,60 +50,40 @@ class Signed:
     def __init__(self, member: Member, watches: Watch) -> None:
         self.member: Final = member
         self._watches: Final = watches
-        self._tally: Final = member.tally(SIGNED_EXECUTE)
 
-    def register(self, router: Router) -> None:
-        router.unary(SIGNED_EXECUTE, self.execute)
-        router.stream(SIGNED_WATCH, self.watch)
+    def register(self, methods: Methods) -> None:
+        methods.unary(SIGNED_EXECUTE, self.execute, parse=_parse_request)
+        methods.stream(SIGNED_WATCH, self.watch)
 
-    def watch(self, call: ServerCall) -> WatchStream:
+    def watch(self, rpc: Rpc) -> WatchStream:
         """Serve a stream with one watch, whose messages are signed."""
-        stream = self._watches.begin(SignedStream(self._watches, call), call)
         if not self.member.group.meta.members.keys:
-            stream.end(_NOTHING_SIGNED)
-        return stream
+            raise CallRefused(_NOTHING_SIGNED)
+        return self._watches.begin(SignedStream(self._watches, rpc.call))
 
-    def execute(self, call: ServerCall, message: bytes) -> None:
-        """Propose a signed request, and answer with a signed reply."""
-        self._tally.started += 1
-        try:
-            request = _decode(etcd.SignedRequest.FromString(message).request)
-        except (DecodeError, msgspec.DecodeError, UnicodeDecodeError) as error:
-            refuse(call, self._tally, malformed(error))
-            return
-        refusal = self.member.admission_refusal(call) or self._objection(request)
-        if refusal is not None:
-            refuse(call, self._tally, refusal)
-        else:
-            waiting = _Execute(self.member, self._tally, call, request)
-            propose_signed(self.member.group, request, call.guarded(waiting.answered))
-
-    def _objection(self, request: Request) -> Refusal | None:
-        if not self.member.group.meta.members.keys:
+    def execute(self, rpc: Rpc, request: Request) -> Steps[Result]:
+        """Propose a signed request, and sign the encoded reply, which the client decodes itself."""
+        group = self.member.group
+        if not group.meta.members.keys:
             return _NOTHING_SIGNED
         if not request.signature:
             return _UNSIGNED
-        return TOO_LARGE if len(request.payload) > self.member.max_request_bytes else None
+        if len(request.payload) > self.member.max_request_bytes:
+            return TOO_LARGE
+        rpc.writes = True
+        try:
+            reply = yield Wait(partial(propose_signed, group, request))
+        except PermissionDenied as error:
+            return Status.PERMISSION_DENIED, f"ostraka: {error}; nothing was done"
+        signature = group.signer.sign(reply_to_sign(request, reply))
+        return bytes(etcd.SignedReply(reply=reply, signature=signature).SerializeToString())
 
 
-class _Execute(PendingCall):
-    __slots__ = ("request",)
-
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, request: Request) -> None:
-        super().__init__(member, tally, call)
-        self.request = request
-
-    def answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Sign the encoded reply, which the client decodes itself."""
-        if isinstance(error, PermissionDenied):
-            if not self.ended():
-                refuse(self.call, self.tally, (Status.PERMISSION_DENIED, f"ostraka: {error}; nothing was done"))
-        elif reply is None:
-            super().answered(reply, error)
-        elif not self.ended():
-            signature = self.member.group.signer.sign(reply_to_sign(self.request, reply))
-            answer = etcd.SignedReply(reply=reply, signature=signature).SerializeToString()
-            finish(self.call, self.tally, answer, True)
+def _parse_request(message: bytes) -> Request:
+    try:
+        return _decode(etcd.SignedRequest.FromString(message).request)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CallRefused(malformed(error)) from None
 
 
 class SignedStream(WatchStream):

@@ -22,7 +22,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.services.watch import service as production
 from ostraka.translation import watches
 from ostraka.transport.http2.headers import RequestHead
@@ -282,6 +282,8 @@ class Watches:
 
         def open_() -> None:
             call.receiver = self._services[node].open(cast(ServerCall, call))
+            if refusal := self._services[node].member.admission_refusal(call.head, ServedBy.VOTERS):
+                call.receiver.end(refusal)
             call.listen()
 
         member.post(open_)

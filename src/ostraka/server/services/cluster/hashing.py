@@ -6,7 +6,7 @@ removed. So its result does not depend on a member's progress with the removal.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 from zlib import crc32
@@ -14,23 +14,21 @@ from zlib import crc32
 from ostraka.api import etcd
 from ostraka.database.commands import (
     VERSION_12,
-    DatabaseStatus,
     LastCompaction,
     ReadLastCompaction,
     ReadStatus,
     Sweep,
-    encode,
 )
 from ostraka.database.compaction import CHECKSUM_MODULUS, change_checksum
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
-from ostraka.model.requests import Request
-from ostraka.server.rpc.calls import PendingCall, Tally, finish, parse_request, refuse
+from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout
 from ostraka.storage.table.backing import Pair, Pinned
-from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
 
 ROWS_PER_TURN: Final = 500
 """Maximum number of rows that one hash reads in a turn of the loop. This takes a few milliseconds."""
@@ -44,9 +42,6 @@ MAX_CONCURRENT_HASHES: Final = 4
 Add = Callable[[int, Pair, Pinned], int]
 """Adds a row of a pinned view to a hash."""
 
-_HASH: Final = "/etcdserverpb.Maintenance/Hash"
-_HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
-
 
 class Hashing:
     """The Hash and HashKV methods of one member."""
@@ -54,153 +49,64 @@ class Hashing:
     def __init__(self, member: Member) -> None:
         self.member: Final = member
         self.running = 0
-        self._hash: Final = member.tally(_HASH)
-        self._hash_kv: Final = member.tally(_HASH_KV)
 
-    def register(self, router: Router) -> None:
-        router.unary(_HASH, self.hash)
-        router.unary(_HASH_KV, self.hash_kv)
+    def register(self, methods: Methods) -> None:
+        methods.unary("/etcdserverpb.Maintenance/Hash", self.hash)
+        methods.unary("/etcdserverpb.Maintenance/HashKV", self.hash_kv)
 
-    def hash(self, call: ServerCall, message: bytes) -> None:
+    def hash(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Hash all replicated rows."""
-        ask = parse_request(self.member, self._hash, call, etcd.HashRequest, message)
-        if ask is not None:
-            overview: DatabaseStatus | None = self.member.query(ReadStatus())
-            if overview is None:
-                refuse(call, self._hash, SERVER_STOPPED)
-                return
-            packed = self.member.packer.header(overview.revision)
-            self.hash_rows(call, self._hash, (b"\x01", None), _add_row, lambda crc: packed + _hash_field(crc))
+        header = self.member.packer.header(self.member.read(ReadStatus()).revision)
+        crc = yield from self._hash_rows(rpc, b"\x01", None, _add_row)
+        return header + bytes(etcd.HashResponse(hash=crc).SerializeToString())
 
-    def hash_kv(self, call: ServerCall, message: bytes) -> None:
+    def hash_kv(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Hash the history up to a revision."""
-        ask = parse_request(self.member, self._hash_kv, call, etcd.HashKVRequest, message)
-        if ask is not None:
-            _HashKV(self, call, ask.revision).hash_when_swept()
-
-    @property
-    def tally(self) -> Tally:
-        """The counts of HashKV."""
-        return self._hash_kv
-
-    def hash_rows(self, call: ServerCall, tally: Tally, rows: tuple[bytes, bytes | None], add: Add, pack: Any) -> None:
-        """Hash the rows between these two keys with `add`, and answer with `pack(hash)`."""
-        if self.running >= MAX_CONCURRENT_HASHES:
-            refuse(call, tally, TOO_MANY_REQUESTS)
-            return
-        try:
-            pinned = self.member.group.pin()
-        except StorageError as failure:
-            self.member.host.fail(failure)
-            refuse(call, tally, SERVER_STOPPED)
-            return
-        self.running += 1
-        _RunningHash(self, call, tally, pinned, pinned.scan(*rows), add, pack).read_rows()
-
-
-class _HashKV(PendingCall):
-    """A HashKV call. It proposes the removal of compacted rows until none is left, and then hashes the rest."""
-
-    __slots__ = ("hashing", "revision")
-
-    def __init__(self, hashing: Hashing, call: ServerCall, revision: int) -> None:
-        super().__init__(hashing.member, hashing.tally, call)
-        self.hashing = hashing
-        self.revision = revision
-
-    def replied(self, done: Any) -> None:
-        if not self.call.over:
-            self.member.pending_calls[self] = self.member.host.clock.now() + self.member.request_timeout
-            self.hash_when_swept()
-
-    def hash_when_swept(self) -> None:
-        """Hash the state if no compacted row is left, else propose the next step of their removal."""
-        overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        if overview is not None and overview.is_sweeping:
-            self.member.group.propose(Request(encode(Sweep())), self.answered)
-            return
-        self.ended()
-        refusal = SERVER_STOPPED if overview is None else self._objection(overview)
-        if refusal is not None or overview is None:
-            refuse(self.call, self.tally, refusal or SERVER_STOPPED)
-            return
-        revision, packer = self.revision or overview.revision, self.member.packer
-
+        while (overview := self.member.read(ReadStatus())).is_sweeping:
+            yield Propose(Sweep())
+            yield StopTimeout()
+            if rpc.call.over:
+                return CANCELLED
+        if ask.revision > overview.revision:
+            return FUTURE_REVISION
+        if ask.revision < 0 or 0 < ask.revision < overview.compact_revision:
+            return COMPACTED
+        revision = ask.revision or overview.revision
         add: Add = _add_row  # As members of earlier versions do.
         last = LastCompaction(overview.compact_revision)
         if overview.cluster_version >= VERSION_12:
             add = partial(_add_change, b"h" + encode_change_id(overview.compact_revision + 1, 0))
-            if self.revision == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
+            if ask.revision == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
                 last = self.member.query(ReadLastCompaction()) or last
+        crc = yield from self._hash_rows(rpc, b"h", b"h" + encode_change_id(revision + 1, 0), add)
+        crc = (crc + last.checksum) % CHECKSUM_MODULUS
+        response = etcd.HashKVResponse(hash=crc, compact_revision=last.previous_revision, hash_revision=revision)
+        return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
 
-        def pack(crc: int) -> bytes:
-            crc = (crc + last.checksum) % CHECKSUM_MODULUS
-            response = etcd.HashKVResponse(hash=crc, compact_revision=last.previous_revision, hash_revision=revision)
-            return packer.header(overview.revision) + bytes(response.SerializeToString())
-
-        self.hashing.hash_rows(self.call, self.tally, (b"h", b"h" + encode_change_id(revision + 1, 0)), add, pack)
-
-    def _objection(self, overview: DatabaseStatus) -> Refusal | None:
-        if self.revision > overview.revision:
-            return FUTURE_REVISION.code, FUTURE_REVISION.message
-        if self.revision < 0 or 0 < self.revision < overview.compact_revision:
-            return COMPACTED.code, COMPACTED.message
-        return None
-
-
-class _RunningHash:
-    """One hash that is being computed."""
-
-    def __init__(
-        self,
-        hashing: Hashing,
-        call: ServerCall,
-        tally: Tally,
-        pinned: Pinned,
-        rows: Iterator[Pair],
-        add: Add,
-        pack: Any,
-    ) -> None:
-        self.hashing: Final = hashing
-        self.call: Final = call
-        self.tally: Final = tally
-        self.pinned: Final = pinned
-        self.rows: Final = rows
-        self.add: Final = add
-        self.pack: Final = pack
-        self.crc = 0
-
-    def read_rows(self) -> None:
-        """Hash the next rows, then let other requests run."""
-        member, crc = self.hashing.member, self.crc
-        if self.call.over or member.failed is not None:
-            self._end()
-            refuse(self.call, self.tally, SERVER_STOPPED)
-            return
+    def _hash_rows(self, rpc: Rpc, start: bytes, stop: bytes | None, add: Add) -> Steps[int]:
+        """Hash the rows between these two keys. Other requests run in between."""
+        if self.running >= MAX_CONCURRENT_HASHES:
+            raise CallRefused(TOO_MANY_REQUESTS)
+        self.running += 1
+        crc = count = size = 0
+        pinned: Pinned | None = None
         try:
-            count = size = 0
-            while count < ROWS_PER_TURN and size < BYTES_PER_TURN:
-                row = next(self.rows)
-                crc = self.add(crc, row, self.pinned)
-                count, size = count + 1, size + len(row[0]) + len(row[1])
-        except StopIteration:
-            self._end()
-            finish(self.call, self.tally, self.pack(crc))
+            pinned = self.member.group.pin()
+            for row in pinned.scan(start, stop):
+                crc, count, size = add(crc, row, pinned), count + 1, size + len(row[0]) + len(row[1])
+                if count >= ROWS_PER_TURN or size >= BYTES_PER_TURN:
+                    count = size = 0
+                    yield Pause(0)
+                if rpc.call.over or self.member.failed is not None:
+                    raise CallRefused(SERVER_STOPPED)
         except StorageError as failure:
-            self._end()
-            member.host.fail(failure)
-            refuse(self.call, self.tally, SERVER_STOPPED)
-        else:
-            self.crc = crc
-            member.host.clock.call_soon(self.call.guarded(self.read_rows))
-
-    def _end(self) -> None:
-        self.hashing.running -= 1
-        self.pinned.release()
-
-
-def _hash_field(crc: int) -> bytes:
-    return bytes(etcd.HashResponse(hash=crc).SerializeToString())
+            self.member.host.fail(failure)
+            raise CallRefused(SERVER_STOPPED) from None
+        finally:
+            self.running -= 1
+            if pinned is not None:
+                pinned.release()
+        return crc
 
 
 def _add_row(crc: int, row: Pair, pinned: Pinned) -> int:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final
 
 from ostraka.api import etcd
@@ -18,11 +19,9 @@ from ostraka.database.commands import (
     Failure,
     ReadStatus,
     SetAlarm,
-    encode,
 )
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.ids import NodeId
-from ostraka.model.requests import Request
 from ostraka.server.process.version import (
     BUILD_NAME,
     CLUSTER_VERSION,
@@ -30,19 +29,16 @@ from ostraka.server.process.version import (
     SERVER_VERSION,
     STORAGE_VERSION,
 )
-from ostraka.server.rpc.calls import PendingCall, Tally, finish, local_handler, parse_request, refuse
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
-from ostraka.transport.http2.server import Router, ServerCall
 
 _SMALL_STATE_BYTES: Final = 1 << 20  # Up to this size, most of it are RocksDB's own files: defragmentation is no use.
-_STATUS: Final = "/etcdserverpb.Maintenance/Status"
-_ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
-_DOWNGRADE: Final = "/etcdserverpb.Maintenance/Downgrade"
-_DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
-_MOVE_LEADER: Final = "/etcdserverpb.Maintenance/MoveLeader"
+_SERVICE: Final = "/etcdserverpb.Maintenance"
 _NOT_LEADER: Final = (Status.FAILED_PRECONDITION, "etcdserver: not leader")
 _BAD_TRANSFEREE: Final = (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 NO_CHOICE: Final = (
@@ -79,22 +75,20 @@ class Maintenance:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self._move_leader: Final = member.tally(_MOVE_LEADER)
-        self._status: Final = local_handler(member, _STATUS, etcd.StatusRequest, self.status, learner=True)
 
-    def register(self, router: Router) -> None:
-        router.unary(_STATUS, self._status_with_build)
-        router.unary(_MOVE_LEADER, self.move_leader)
-        router.unary(_ALARM, self.alarm)
-        router.unary(_DEFRAGMENT, self.defragment)
-        router.unary(_DOWNGRADE, local_handler(self.member, _DOWNGRADE, etcd.DowngradeRequest, self.downgrade))
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{_SERVICE}/Status", self._status_with_build, ServedBy.LEARNERS)
+        methods.unary(f"{_SERVICE}/MoveLeader", self.move_leader)
+        methods.unary(f"{_SERVICE}/Alarm", self.alarm)
+        methods.unary(f"{_SERVICE}/Defragment", self.defragment)
+        methods.unary(f"{_SERVICE}/Downgrade", self.downgrade)
 
-    def _status_with_build(self, call: ServerCall, message: bytes) -> None:
+    def _status_with_build(self, rpc: Rpc, ask: Any) -> Result:
         """Answer with the status. etcd's reply has no field for the build, so the trailers name it."""
-        call.reply_trailers = lambda: metadata_block([(BUILD, BUILD_NAME)])
-        self._status(call, message)
+        rpc.call.reply_trailers = lambda: metadata_block([(BUILD, BUILD_NAME)])
+        return self.status()
 
-    def status(self, ask: Any) -> bytes | Refusal:
+    def status(self) -> bytes | Refusal:
         """The status of this member, leader or not."""
         member = self.member
         overview: DatabaseStatus | None = member.query(ReadStatus())
@@ -124,64 +118,73 @@ class Maintenance:
         )
         return member.packer.header(overview.revision) + bytes(response.SerializeToString())
 
-    def move_leader(self, call: ServerCall, message: bytes) -> None:
+    def move_leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Transfer leadership to another voter. Only the leader accepts this call."""
-        member, tally = self.member, self._move_leader
-        ask = parse_request(member, tally, call, etcd.MoveLeaderRequest, message)
-        if ask is None:
-            return
-        if member.group.byzantine:
-            refuse(call, tally, NO_CHOICE)
-        elif member.group.role != "leader":
-            refuse(call, tally, _NOT_LEADER)
-        elif ask.targetID not in member.group.meta.members.voters:
-            refuse(call, tally, _BAD_TRANSFEREE)
-        else:
-            _LeadershipTransfer(member, tally, call, ask.targetID).begin()
+        group = self.member.group
+        if group.byzantine:
+            return NO_CHOICE
+        if group.role != "leader":
+            return _NOT_LEADER
+        if ask.targetID not in group.meta.members.voters:
+            return _BAD_TRANSFEREE
+        try:
+            return (yield from self._transfer_leadership(ask.targetID)) or self.member.packer.header(0)
+        except CallTimedOut:
+            return _TOO_LONG
 
-    def alarm(self, call: ServerCall, message: bytes) -> None:
-        """List, raise or clear alarms.
+    def _transfer_leadership(self, target: NodeId) -> Steps[Refusal | None]:
+        """An attempt takes at most an election timeout, and is repeated while another one may succeed."""
+        group = self.member.group
+        while group.leader != target:
+            if group.role != "leader":
+                return _TOO_LONG
+            try:
+                yield Wait(partial(group.transfer_leadership, target))
+                break
+            except OstrakaError as error:
+                if group.leader == target:
+                    break
+                if isinstance(error, NotLeader | Refused):
+                    return _NOT_LEADER if isinstance(error, NotLeader) else _BAD_TRANSFEREE
+            yield Pause(self.member.request_timeout // 50)
+        return None
 
-        A member without disk space raises its alarm again after it was cleared.
-        """
-        member, tally = self.member, self.member.tally(_ALARM)
-        ask = parse_request(member, tally, call, etcd.AlarmRequest, message)
-        if ask is None:
-            return
-        overview: DatabaseStatus | None = member.query(ReadStatus())
-        if overview is None:
-            refuse(call, tally, SERVER_STOPPED)
-            return
+    def alarm(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """List, raise or clear alarms. A member without disk space raises its alarm again after it was cleared."""
+        member = self.member
+        overview: DatabaseStatus = member.read(ReadStatus())
         header, alarm = member.packer.header(overview.revision), (ask.alarm, ask.memberID)
         raises = ask.action == etcd.AlarmRequest.ACTIVATE
         if ask.action == etcd.AlarmRequest.GET:
             # A client whose put was just refused finds the alarm, even if that is not committed yet.
             raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, each) for each in member.full_members]})
-            finish(call, tally, header + _alarms([each for each in raised if ask.alarm in (0, each[0])]))
-        elif ask.action not in etcd.AlarmRequest.AlarmAction.values() or ask.alarm not in {0, *AlarmKind}:
-            refuse(call, tally, _UNKNOWN_ALARM)
-        elif not ask.alarm:
-            finish(call, tally, header)  # As in etcd.
-        elif overview.cluster_version >= VERSION_11:
-            changing = _AlarmCall(member, tally, call, alarm, raises)
-            member.group.propose(Request(encode(SetAlarm(ask.memberID, ask.alarm, raises))), changing.answered)
+            return header + _alarms([each for each in raised if ask.alarm in (0, each[0])])
+        if ask.action not in etcd.AlarmRequest.AlarmAction.values() or ask.alarm not in {0, *AlarmKind}:
+            return _UNKNOWN_ALARM
+        if not ask.alarm:
+            return header  # As in etcd.
+        if overview.cluster_version >= VERSION_11:
+            done = yield Propose(SetAlarm(ask.memberID, ask.alarm, raises))
         elif raises:
-            refuse(call, tally, _NO_ALARMS_WITH_PBFT if member.group.byzantine else _NO_ALARMS_YET)
+            return _NO_ALARMS_WITH_PBFT if member.group.byzantine else _NO_ALARMS_YET
         elif alarm in overview.alarms:
-            changing = _AlarmCall(member, tally, call, alarm, raises)
-            member.group.propose(Request(encode(Alarm(ask.memberID, False))), changing.answered)
+            done = yield Propose(Alarm(ask.memberID, False))
         else:
-            finish(call, tally, header)
+            return header
+        if isinstance(done, Failure):
+            return done
+        if not raises:
+            member.full_members = ()  # Accept puts at once. `DiskSpaceMonitor` sets it again if others are full.
+        revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
+        return member.packer.header(revision) + _alarms([alarm] if raises or found else [])
 
-    def downgrade(self, ask: Any) -> bytes | Refusal:
+    def downgrade(self, rpc: Rpc, ask: Any) -> Result:
         """Check if the members can be downgraded to the previous version. ENABLE has no further effect.
 
         A downgrade is possible until all members have the new version, and needs no preparation: see
         docs/upgrades.md.
         """
-        overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        if overview is None:
-            return SERVER_STOPPED
+        overview: DatabaseStatus = self.member.read(ReadStatus())
         if ask.action == etcd.DowngradeRequest.CANCEL:
             return _NO_DOWNGRADE
         if not _VERSION.fullmatch(ask.version):
@@ -193,95 +196,28 @@ class Maintenance:
         response = etcd.DowngradeResponse(version=CLUSTER_VERSION)
         return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
 
-    def defragment(self, call: ServerCall, message: bytes) -> None:
+    def defragment(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Return the space of overwritten and deleted data to the disk, however long it takes.
 
         Unlike in etcd, the member serves meanwhile.
         """
-        tally = self.member.tally(_DEFRAGMENT)
-        if parse_request(self.member, tally, call, etcd.DefragmentRequest, message) is None:
-            return
-
-        def done(failure: OstrakaError | None) -> None:
-            if failure is None:
-                finish(call, tally, b"")
-                return
-            status = Status.RESOURCE_EXHAUSTED if isinstance(failure, Overloaded) else Status.INTERNAL
-            refuse(call, tally, (status, f"ostraka: {failure}"))
+        yield Wait(self.member.group.refresh_copies, has_timeout=False)
+        try:
+            yield Wait(self._compact_files, has_timeout=False)
+        except OstrakaError as failure:
             if isinstance(failure, StorageError):
                 self.member.host.fail(failure)
+            status = Status.RESOURCE_EXHAUSTED if isinstance(failure, Overloaded) else Status.INTERNAL
+            return status, f"ostraka: {failure}"
+        return b""
 
-        def compact() -> None:
-            try:
-                self.member.host.flusher.compact(call.guarded(done))
-            except Overloaded as refused:
-                done(refused)
-
-        self.member.group.refresh_copies(call.guarded(compact))
-
-
-class _AlarmCall(PendingCall):
-    __slots__ = ("alarm", "raises")
-
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, alarm: tuple[int, NodeId], raises: bool) -> None:
-        super().__init__(member, tally, call)
-        self.alarm = alarm
-        self.raises = raises
-
-    def replied(self, done: Any) -> None:
-        if isinstance(done, Failure):
-            refuse(self.call, self.tally, (done.code, done.message))
-            return
-        revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
-        changed = _alarms([self.alarm] if self.raises or found else [])
-        if not self.raises:
-            self.member.full_members = ()  # Accept puts at once. `DiskSpaceMonitor` sets it again if others are full.
-        finish(self.call, self.tally, self.member.packer.header(revision) + changed, True)
+    def _compact_files(self, done: Callable[[OstrakaError | None], None]) -> None:
+        try:
+            self.member.host.flusher.compact(done)
+        except Overloaded as refused:
+            done(refused)
 
 
 def _alarms(alarms: Iterable[tuple[int, NodeId]]) -> bytes:
     listed = [etcd.AlarmMember(memberID=member, alarm=kind) for kind, member in alarms]
     return bytes(etcd.AlarmResponse(alarms=listed).SerializeToString())
-
-
-class _LeadershipTransfer(PendingCall):
-    """A call of MoveLeader. An attempt takes at most an election timeout, and is repeated until the call's timeout."""
-
-    __slots__ = ("target",)
-
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, target: NodeId) -> None:
-        super().__init__(member, tally, call)
-        self.target = target
-
-    def begin(self) -> None:
-        """Transfer leadership, unless the target leads already, or the call has ended."""
-        group = self.member.group
-        if self not in self.member.pending_calls:
-            return
-        if group.leader == self.target:
-            self._end(None)
-        elif group.role == "leader":
-            group.transfer_leadership(self.target, self.call.guarded(self._moved))
-        else:
-            self._end(_TOO_LONG)
-
-    def _moved(self, error: OstrakaError | None) -> None:
-        """Handle the result of an attempt. Retry if another attempt may succeed."""
-        if error is None or self.member.group.leader == self.target:
-            self._end(None)
-        elif isinstance(error, NotLeader | Refused):
-            self._end(_NOT_LEADER if isinstance(error, NotLeader) else _BAD_TRANSFEREE)
-        else:
-            clock = self.member.host.clock
-            clock.call_at(clock.now() + self.member.request_timeout // 50, self.call.guarded(self.begin))
-
-    def _end(self, refusal: Refusal | None) -> None:
-        if self.ended():
-            return
-        if refusal is None:
-            finish(self.call, self.tally, self.member.packer.header(0))
-        else:
-            refuse(self.call, self.tally, refusal)
-
-    def timeout_refusal(self) -> Refusal:
-        return _TOO_LONG

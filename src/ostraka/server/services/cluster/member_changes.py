@@ -23,7 +23,7 @@ from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.rpc.calls import refusal_of
+from ostraka.server.rpc.calls import refusal_for_error
 from ostraka.server.tasks.member_lifecycle import MembershipView, may_promote, membership_view
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
@@ -196,7 +196,7 @@ class MemberChange:
         elif self._attempted:
             self._retry_later()
         else:
-            self._answer(refusal_of(error, failed))
+            self._answer(refusal_for_error(error, failed))
 
     def is_done_by_own_removal(self) -> bool:
         """True if the removal of this node completes the change."""

@@ -7,12 +7,15 @@ from functools import partial
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.api.services import METHODS
 from ostraka.database.commands import MemberInfo
 from ostraka.errors import ConfigurationError
 from ostraka.server.process import identity
 from ostraka.server.process.config import parse_urls
-from ostraka.server.rpc.calls import PendingCall, Tally, finish, parse_request, refuse
+from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, ReadIndex, Result, Steps, Wait
 from ostraka.server.services.cluster.member_changes import (
     BAD_URLS,
     Answer,
@@ -24,8 +27,8 @@ from ostraka.server.services.cluster.member_changes import (
     MemberUpdate,
 )
 from ostraka.server.tasks.member_lifecycle import membership_view
-from ostraka.translation.refusals import SERVER_STOPPED, Refusal
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.translation.refusals import SERVER_STOPPED
+from ostraka.transport.http2.server import ServerCall
 
 _SERVICE: Final = "/etcdserverpb.Cluster"
 
@@ -41,50 +44,52 @@ class Cluster:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self._tally: Final = member.tally(f"{_SERVICE}/MemberList")
 
-    def register(self, router: Router) -> None:
-        router.unary(self._tally.path, self.member_list)
-        for name, request, response, make in (
-            ("MemberAdd", etcd.MemberAddRequest, etcd.MemberAddResponse, self._add),
-            ("MemberRemove", etcd.MemberRemoveRequest, etcd.MemberRemoveResponse, self._remove),
-            ("MemberUpdate", etcd.MemberUpdateRequest, etcd.MemberUpdateResponse, self._update),
-            ("MemberPromote", etcd.MemberPromoteRequest, etcd.MemberPromoteResponse, self._promote),
-        ):
-            router.unary(f"{_SERVICE}/{name}", self._changing(name, request, response, make))
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{_SERVICE}/MemberList", self.member_list)
+        changes = {"Add": self._add, "Remove": self._remove, "Update": self._update, "Promote": self._promote}
+        for name, make in changes.items():
+            methods.unary(f"{_SERVICE}/Member{name}", partial(self._change, make))
 
-    def member_list(self, call: ServerCall, message: bytes) -> None:
+    def member_list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """List the members by id. One that has not registered yet has no name and no client URLs."""
-        ask = parse_request(self.member, self._tally, call, etcd.MemberListRequest, message)
-        if ask is None:
-            return
         if ask.linearizable:
-            self.member.group.read_index(_List(self.member, self._tally, call).ready)
-        else:
-            _answer(self.member, self._tally, call)
+            yield ReadIndex()
+        return self._response(rpc)
 
-    def _changing(self, name: str, kind: Any, response: Any, make: MakeChange) -> Callable[[ServerCall, bytes], None]:
-        """A handler for a method that changes the members."""
-        member, tally = self.member, self.member.tally(f"{_SERVICE}/{name}")
+    def _change(self, make: MakeChange, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Change the members."""
+        member, call = self.member, rpc.call
+        waiting: list[Answer] = []  # Empty once the call has stopped waiting.
+        try:
+            change = make(call, ask, lambda refusal: waiting.pop()(refusal) if waiting else None)
+        except ConfigurationError as error:
+            raise CallRefused(BAD_URLS, str(error)) from None
+        change.guarded, change.abandoned = call.guarded, lambda: not waiting
+        # This member may have learned only now that authentication is enabled.
+        change.refusal = lambda: member.access.root_refusal(call) if member.access.enabled else None
 
-        def handle(call: ServerCall, message: bytes) -> None:
-            ask = parse_request(member, tally, call, kind, message)
-            if ask is None:
-                return
-            waiting = _Changing(member, tally, call, response)
-            try:
-                change = make(call, ask, waiting.changed)
-            except ConfigurationError as error:
-                waiting.ended()
-                refuse(call, tally, BAD_URLS, str(error))
-                return
-            waiting.change, change.guarded = change, call.guarded
-            change.abandoned = lambda: waiting not in member.pending_calls
-            # This member may have learned only now that authentication is enabled.
-            change.refusal = lambda: member.access.root_refusal(call) if member.access.enabled else None
+        def begin(done: Answer) -> None:
+            waiting.append(done)
             change.begin(member.request_timeout // 50)
 
-        return handle
+        try:
+            return (yield Wait(begin)) or self._response(rpc, change)
+        finally:
+            waiting.clear()
+
+    def _response(self, rpc: Rpc, change: MemberChange | None = None) -> Result:
+        """The response with the present members."""
+        members = known_members(self.member)
+        if members is None:
+            return SERVER_STOPPED
+        response = METHODS[rpc.call.path].response(members=[_message(each) for each in members])
+        if isinstance(change, MemberAdd):
+            [added] = [each for each in response.members if change.node == each.ID] or [None]
+            added = added or etcd.Member(ID=change.node, peerURLs=change.peer_urls)
+            added.isLearner = change.learner  # As in etcd, the reply shows the role that was requested.
+            response.member.CopyFrom(added)
+        return self.member.packer.header(0) + bytes(response.SerializeToString())
 
     def _add(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
         host = self.member.host
@@ -122,49 +127,6 @@ def _key(text: str) -> bytes:
         return bytes.fromhex(text)
     except ValueError:
         return b""
-
-
-class _List(PendingCall):
-    __slots__ = ()
-
-    def read(self) -> None:
-        _answer(self.member, self.tally, self.call)
-
-
-class _Changing(PendingCall):
-    __slots__ = ("change", "response")
-
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, response: Any) -> None:
-        super().__init__(member, tally, call)
-        self.response = response
-        self.change: MemberChange
-
-    def changed(self, refusal: Refusal | None) -> None:
-        """Answer the call: the change is done, or was refused."""
-        if self.ended():
-            return
-        infos = known_members(self.member)
-        if refusal is not None:
-            refuse(self.call, self.tally, refusal)
-        elif infos is None:
-            refuse(self.call, self.tally, SERVER_STOPPED)
-        else:
-            response = self.response(members=[_message(each) for each in infos])
-            if isinstance(self.change, MemberAdd):
-                [added] = [each for each in response.members if self.change.node == each.ID] or [None]
-                added = added or etcd.Member(ID=self.change.node, peerURLs=self.change.peer_urls)
-                added.isLearner = self.change.learner  # As in etcd, the reply shows the role that was requested.
-                response.member.CopyFrom(added)
-            finish(self.call, self.tally, self.member.packer.header(0) + response.SerializeToString())
-
-
-def _answer(member: Member, tally: Tally, call: ServerCall) -> None:
-    members = known_members(member)
-    if members is None:
-        refuse(call, tally, SERVER_STOPPED)
-        return
-    response = etcd.MemberListResponse(members=[_message(each) for each in members])
-    finish(call, tally, member.packer.header(0) + response.SerializeToString())
 
 
 def known_members(member: Member) -> list[MemberInfo] | None:

@@ -9,23 +9,20 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Any, Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
 from ostraka.backup.bbolt import size_of
-from ostraka.errors import OstrakaError, StorageError
+from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration
-from ostraka.server.rpc.calls import Tally, parse_request, refuse
-from ostraka.server.rpc.keyspace_calls import ShardedHandler
-from ostraka.server.rpc.member import Member
-from ostraka.sharding.commands import Snapshot
+from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import Result, Steps, Wait
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
-
-if TYPE_CHECKING:
-    from ostraka.node.keyspaces.sharded import OpenKeyspace
+from ostraka.transport.http2.server import ServerCall
 
 MAX_CONCURRENT_SNAPSHOTS: Final = 2
 """Maximum number of simultaneous calls. Each has a process, which keeps the files of its backup on the disk."""
@@ -74,45 +71,24 @@ class Snapshots:
         self.running: Final[set[_Stream]] = set()
         member.on_stop.append(self._stop)
 
-    def register(self, router: Router) -> None:
-        router.unary(_SNAPSHOT, self.snapshot)
+    def register(self, methods: Methods) -> None:
+        methods.unary(_SNAPSHOT, self.snapshot, lambda rpc, _: ServedBy.VOTERS if rpc.keyspace else ServedBy.LEARNERS)
 
-    def handlers(self) -> dict[str, ShardedHandler]:
-        """The handler of the method for sharded keyspaces, by its path."""
-        return {_SNAPSHOT: self.of_keyspace}
-
-    def snapshot(self, call: ServerCall, message: bytes) -> None:
-        """Stream a backup."""
-        if parse_request(self.member, self.tally, call, etcd.SnapshotRequest, message, learner=True) is not None:
-            self._begin(call)
-
-    def of_keyspace(self, keyspace: OpenKeyspace, call: ServerCall, message: bytes) -> None:
-        """Stream a backup of a sharded keyspace, at one revision of all its groups."""
-        if parse_request(self.member, self.tally, call, etcd.SnapshotRequest, message) is None:
-            return
-
-        def complete(snapshot: Snapshot | None, error: OstrakaError | None) -> None:
-            if call.over:
-                return
-            if snapshot is None:
-                assert error is not None, "there must be a snapshot or an error"
-                refuse(call, self.tally, self.member.refusal(error))
-            else:
-                self._begin(call, (keyspace.keyspace.ledger, snapshot.timestamp))
-
-        keyspace.run(keyspace.coordinator.complete_snapshot(), call.guarded(complete), call.abort)
-
-    def _begin(self, call: ServerCall, keyspace: Sequence[int] = ()) -> None:
-        if self.member.start_backup is None:
-            refuse(call, self.tally, _NOT_HERE)
-        elif len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
-            refuse(call, self.tally, TOO_MANY_REQUESTS)
-        else:
-            start = self.member.start_backup
-            if keyspace:
-                _Stream(self, call, partial(start, keyspace=keyspace), ()).begin()
-            else:
-                _Stream(self, call, start, left_out(self.member)).begin()
+    def snapshot(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Stream a backup. That of a sharded keyspace has one revision of all its groups."""
+        keyspace, start = rpc.keyspace, self.member.start_backup
+        if start is None:
+            return _NOT_HERE
+        if keyspace is not None:
+            work = keyspace.coordinator.complete_snapshot()
+            snapshot = yield Wait(partial(keyspace.run, work, abort=rpc.call.abort), has_timeout=False)
+            start = partial(start, keyspace=(keyspace.keyspace.ledger, snapshot.timestamp))
+        if rpc.call.over:
+            return CANCELLED
+        if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
+            return TOO_MANY_REQUESTS
+        _Stream(self, rpc.call, start, () if keyspace else left_out(self.member)).begin()
+        return None
 
     def _stop(self) -> None:
         for stream in list(self.running):
@@ -172,7 +148,7 @@ class _Stream:
             refuse(self._call, self._snapshots.tally, refusal)
 
     def _cancelled(self) -> None:
-        self.end((Status.CANCELLED, "context canceled"))
+        self.end(CANCELLED)
 
     def _flushed(self) -> None:
         if self in self._snapshots.running:

@@ -22,13 +22,16 @@ from ostraka.database.commands import (
 )
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Dice
-from ostraka.server.rpc.calls import command_handler, linearizable_handler, parse_message, refuse
+from ostraka.server.rpc.calls import Rpc, parse_message, refuse
+from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import ReadIndex, Result, Steps
 from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.translation.leases import grant_response, time_to_live_response
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.transport.http2.server import ServerCall
 
 PATH: Final = "/etcdserverpb.Lease/"
 MAX_PENDING_KEEP_ALIVES: Final = 1000
@@ -49,49 +52,28 @@ class Lease:
         self._min_ttl: Final = -(-member.leader_timeout // (2 * SECOND))
         member.on_stop.append(self._stop)
 
-    def register(self, router: Router) -> None:
-        member = self.member
-        router.unary(
-            f"{PATH}LeaseGrant",
-            command_handler(member, f"{PATH}LeaseGrant", etcd.LeaseGrantRequest, self._grant, grant_response),
-        )
-        router.unary(
-            f"{PATH}LeaseRevoke",
-            command_handler(member, f"{PATH}LeaseRevoke", etcd.LeaseRevokeRequest, _revoke, _revoked),
-        )
-        router.unary(
-            f"{PATH}LeaseTimeToLive",
-            command_handler(
-                member, f"{PATH}LeaseTimeToLive", etcd.LeaseTimeToLiveRequest, _time_to_live, time_to_live_response
-            ),
-        )
-        router.unary(
-            f"{PATH}LeaseLeases",
-            linearizable_handler(member, f"{PATH}LeaseLeases", etcd.LeaseLeasesRequest, self._leases),
-        )
-        router.stream(f"{PATH}LeaseKeepAlive", self.keep_alive)
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{PATH}LeaseGrant", command_handler(self._grant, grant_response))
+        methods.unary(f"{PATH}LeaseRevoke", command_handler(_revoke, _revoked))
+        methods.unary(f"{PATH}LeaseTimeToLive", command_handler(_time_to_live, time_to_live_response))
+        methods.unary(f"{PATH}LeaseLeases", self._leases)
+        methods.stream(f"{PATH}LeaseKeepAlive", self.keep_alive)
 
-    def keep_alive(self, call: ServerCall) -> KeepAlives:
+    def keep_alive(self, rpc: Rpc) -> KeepAlives:
         """Serve a new stream of keep-alives."""
-        self.keep_alives.started += 1
-        stream = KeepAlives(self, call)
-        refusal = self.member.admission_refusal(call)
-        if refusal is not None:
-            stream.end(refusal)
-        else:
-            self.streams[stream] = None
-            self.member.require_leader(call, stream.end)
+        stream = KeepAlives(self, rpc.call)
+        self.streams[stream] = None
+        self.member.require_leader(rpc.call, stream.end)
         return stream
 
     def _grant(self, ask: Any) -> Command:
         return LeaseGrant(ask.ID or new_id(self.member.host.dice), max(ask.TTL, self._min_ttl))
 
-    def _leases(self, call: ServerCall, ask: Any) -> bytes | Refusal:
-        found: LeaseList | None = self.member.query(ListLeases())
-        if found is None:
-            return SERVER_STOPPED
+    def _leases(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        yield ReadIndex()
+        found: LeaseList = self.member.read(ListLeases())
         access = self.member.access
-        if access.enabled and (refusal := access.leases_refusal(call, found.ids)) is not None:
+        if access.enabled and (refusal := access.leases_refusal(rpc.call, found.ids)) is not None:
             return refusal
         response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
         return self.member.packer.header(found.revision) + bytes(response.SerializeToString())

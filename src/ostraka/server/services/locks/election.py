@@ -15,8 +15,11 @@ from ostraka.database.users import NOBODY, Caller
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
-from ostraka.server.rpc.calls import command_handler, linearizable_handler, parse_message, parse_request, refuse
+from ostraka.server.rpc.calls import Rpc, parse_message, refuse
+from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import ReadIndex, Result, Steps
 from ostraka.server.services.locks.lock_queue import LockCall, LockQueue, LockWaiter
 from ostraka.server.services.locks.queue_index import ByQueue
 from ostraka.translation.elections import (
@@ -33,9 +36,9 @@ from ostraka.translation.elections import (
     resign_response,
 )
 from ostraka.translation.locks import owner_query, queue_range
-from ostraka.translation.refusals import SERVER_STOPPED, TOO_LARGE, TOO_MANY_REQUESTS, Refusal
+from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.transport.http2.server import ServerCall
 
 MAX_UNREAD_BYTES: Final = 1 << 20
 """Maximum unread bytes of an observer. Above it, leaders are skipped; the latest is sent once all bytes are read."""
@@ -53,28 +56,16 @@ class Election:
         member.access.on_change.append(self._permissions_changed)
         member.on_stop.append(self._stop)
 
-    def register(self, router: Router) -> None:
-        member, unknown = self.member, Status.UNKNOWN
-        router.unary(CAMPAIGN, self.campaign)
-        router.unary(
-            PROCLAIM,
-            command_handler(member, PROCLAIM, METHODS[PROCLAIM].request, proclaim_command, proclaim_response, unknown),
-        )
-        router.unary(
-            RESIGN, command_handler(member, RESIGN, METHODS[RESIGN].request, resign_command, resign_response, unknown)
-        )
-        router.unary(LEADER, linearizable_handler(member, LEADER, METHODS[LEADER].request, self._leader))
-        router.stream(OBSERVE, self.observe)
+    def register(self, methods: Methods) -> None:
+        methods.unary(CAMPAIGN, self.campaign)
+        methods.unary(PROCLAIM, command_handler(proclaim_command, proclaim_response, Status.UNKNOWN))
+        methods.unary(RESIGN, command_handler(resign_command, resign_response, Status.UNKNOWN))
+        methods.unary(LEADER, self._leader)
+        methods.stream(OBSERVE, self.observe)
 
-    def campaign(self, call: ServerCall, message: bytes) -> None:
+    def campaign(self, rpc: Rpc, ask: Any) -> None:
         """Campaign for leadership. The call is answered when the caller leads."""
-        tally = self.member.tally(CAMPAIGN)
-        ask = parse_request(self.member, tally, call, METHODS[CAMPAIGN].request, message)
-        if ask is None:
-            return
-        if len(message) > self.member.max_request_bytes:
-            refuse(call, tally, TOO_LARGE)
-            return
+        rpc.check_size()
 
         def elected(packer: Packer, waiter: LockWaiter) -> bytes:
             response = METHODS[CAMPAIGN].response()
@@ -82,32 +73,20 @@ class Election:
             leader.name, leader.key, leader.rev, leader.lease = ask.name, waiter.key, waiter.token, waiter.lease
             return packer.header(waiter.put_revision) + bytes(response.SerializeToString())
 
-        LockCall(self.member, self.queue, tally, call, elected).acquire(ask.name, ask.lease, ask.value)
+        LockCall(self.queue, rpc, elected).acquire(ask.name, ask.lease, ask.value)
 
-    def observe(self, call: ServerCall) -> Observer:
+    def observe(self, rpc: Rpc) -> Observer:
         """Serve a stream that sends the present leader, and all later ones."""
-        self.member.tally(OBSERVE).started += 1
-        observer = Observer(self, call)
-        refusal = self.member.admission_refusal(call)
-        if refusal is not None:
-            observer.end(refusal)
-        else:
-            self.member.require_leader(call, observer.end)
+        observer = Observer(self, rpc.call)
+        self.member.require_leader(rpc.call, observer.end)
         return observer
 
-    def find_leader(self, name: bytes) -> RangeDone | None:
-        """The leader's key in the local state; None if this member has failed."""
-        found: RangeDone | None = self.member.query(owner_query(name))
-        return found
-
-    def _leader(self, call: ServerCall, ask: Any) -> bytes | Refusal:
-        refusal = self.member.access.read_refusal(call, *queue_range(ask.name))
+    def _leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        yield ReadIndex()
+        refusal = self.member.access.read_refusal(rpc.call, *queue_range(ask.name))
         if refusal is not None:
             return Status.UNKNOWN, refusal[1]
-        found = self.find_leader(ask.name)
-        if found is None:
-            return SERVER_STOPPED
-        return leader_or_refusal(self.member.packer, found, ask)
+        return leader_or_refusal(self.member.packer, self.member.read(owner_query(ask.name)), ask)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if not self.observers:
@@ -211,7 +190,7 @@ class Observer:
         """Read the present leader from the local state, and send it."""
         if self._ended or self._name is None or self.call.unsent > MAX_UNREAD_BYTES:
             return
-        found = self._service.find_leader(self._name)
+        found: RangeDone | None = self._service.member.query(owner_query(self._name))
         if found is None:
             self.end(SERVER_STOPPED)
             return

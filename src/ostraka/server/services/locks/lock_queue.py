@@ -45,8 +45,8 @@ from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
-from ostraka.server.rpc.calls import Tally, abort_all, refuse
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.calls import Rpc, abort_all
+from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.services.leases.service import new_id
 from ostraka.server.services.locks.queue_index import ByQueue, QueueOrder, key_id
 from ostraka.translation.locks import (
@@ -360,30 +360,20 @@ def _token(done: TxnDone) -> int:
 class LockCall:
     """A gRPC call that is answered when its caller owns the name."""
 
-    def __init__(
-        self,
-        member: Member,
-        queue: LockQueue,
-        tally: Tally,
-        call: ServerCall,
-        pack: Callable[[Packer, LockWaiter], bytes],
-    ) -> None:
-        self._member: Final = member
+    def __init__(self, queue: LockQueue, rpc: Rpc, pack: Callable[[Packer, LockWaiter], bytes]) -> None:
         self._queue: Final = queue
-        self._tally: Final = tally
-        self.call: Final = call
+        self._rpc: Final = rpc
+        self.call: Final = rpc.call
         self._pack: Final = pack
         self._waiter: LockWaiter
 
     def acquire(self, name: bytes, lease: LeaseId, value: bytes) -> None:
         """Wait for the name."""
-        user = self._member.access.identify_for_long(self.call)
+        user = self._rpc.member.access.identify_for_long(self.call)
         if not isinstance(user, Caller):
-            refuse(self.call, self._tally, (Status.UNKNOWN, user[1]))
-            return
+            raise CallRefused((Status.UNKNOWN, user[1]))
         if not self._queue.reserve(self.call, len(name) + len(value)):
-            refuse(self.call, self._tally, TOO_MANY_REQUESTS)
-            return
+            raise CallRefused(TOO_MANY_REQUESTS)
         self._waiter = LockWaiter(self._queue, name, lease, value, self._settled, user, self.call.guarded)
         self._queue.calls[self] = None
         self.call.on_cancel = self._cancelled
@@ -395,23 +385,23 @@ class LockCall:
         """Refuse the call, since this member is about to stop."""
         del self._queue.calls[self]
         self._waiter.cancel()
-        refuse(self.call, self._tally, SERVER_STOPPED)
+        self._rpc.refuse(SERVER_STOPPED)
 
     def _cancelled(self) -> None:
         """Give up: the client has cancelled the call, or its deadline has passed."""
         if self._queue.calls.pop(self, self) is None:
             self._queue.release(self.call)
-            self._tally.handled[Status.CANCELLED] += 1
+            self._rpc.tally.handled[Status.CANCELLED] += 1
             self._waiter.cancel()
 
     def _settled(self, result: Failure | OstrakaError | None) -> None:
         del self._queue.calls[self]
         self._queue.release(self.call)
         if result is None:
-            self._tally.handled[Status.OK] += 1
-            self.call.send(self._pack(self._member.packer, self._waiter))
+            self._rpc.tally.handled[Status.OK] += 1
+            self.call.send(self._pack(self._rpc.member.packer, self._waiter))
             self.call.finish(trailers=((FENCING_TOKEN, str(self._waiter.token)),))
         elif isinstance(result, Failure):
-            refuse(self.call, self._tally, (Status.UNKNOWN, result.message))
+            self._rpc.refuse((Status.UNKNOWN, result.message))
         else:
-            refuse(self.call, self._tally, self._member.refusal(result))
+            self._rpc.refuse(self._rpc.member.refusal(result))

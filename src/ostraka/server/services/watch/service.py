@@ -39,13 +39,13 @@ from ostraka.model.ids import MILLISECOND, Duration, roll
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.clock import Timer
-from ostraka.server.connections.backpressure import MAX_UNREAD_TOTAL
+from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.rpc.calls import abort_all, parse_message, refuse
 from ostraka.server.rpc.member import Member
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall
+from ostraka.transport.http2.server import ServerCall
 
 PATH: Final = "/etcdserverpb.Watch/Watch"
 MAX_QUEUED_RESPONSE_BYTES: Final = 4 << 20
@@ -68,7 +68,6 @@ class Watch:
 
     def __init__(self, member: Member, progress_interval: Duration, limits: WatchLimits | None = None) -> None:
         self.member: Final = member
-        self.tally: Final = member.tally(PATH)
         self.keyspace = ""  # The name of a sharded keyspace; "": the default one.
         self.progress_interval: Final = max(progress_interval, MIN_PROGRESS_INTERVAL)
         self.streams: Final[dict[WatchStream, None]] = {}
@@ -92,22 +91,14 @@ class Watch:
         """The revision after which a watch begins if its client names none."""
         return self.watchers.revision
 
-    def register(self, router: Router) -> None:
-        router.stream(PATH, self.open)
-
     def open(self, call: ServerCall) -> WatchStream:
         """Serve a new stream."""
-        return self.begin(WatchStream(self, call), call)
+        return self.begin(WatchStream(self, call))
 
-    def begin(self, stream: WatchStream, call: ServerCall) -> WatchStream:
-        """Serve this stream, unless the member refuses calls now."""
-        self.tally.started += 1
-        refusal = self.member.admission_refusal(call)
-        if refusal is not None:
-            stream.end(refusal)
-        else:
-            self.streams[stream] = None
-            self.member.require_leader(call, stream.end)
+    def begin(self, stream: WatchStream) -> WatchStream:
+        """Serve this stream."""
+        self.streams[stream] = None
+        self.member.require_leader(stream.call, stream.end)
         return stream
 
     def schedule(self) -> None:
@@ -247,7 +238,7 @@ class WatchStream:
 
     def on_cancel(self) -> None:
         """End the watches, since the client is gone."""
-        self._service.tally.handled[Status.CANCELLED] += 1
+        self._member.tally(self.call.head.path).handled[Status.CANCELLED] += 1
         self._close()
 
     def on_drained(self) -> None:
@@ -259,7 +250,7 @@ class WatchStream:
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            refuse(self.call, self._service.tally, refusal)
+            refuse(self.call, self._member.tally(self.call.head.path), refusal)
             self._close()
 
     def _close(self) -> None:

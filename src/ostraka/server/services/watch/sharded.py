@@ -11,31 +11,37 @@ from ostraka.errors import StorageError
 from ostraka.model.ids import Duration
 from ostraka.model.machine import Change
 from ostraka.node.keyspaces.change_feed import ChangeFeed
-from ostraka.server.rpc.keyspace_calls import clock_of
+from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
-from ostraka.server.services.watch.service import Watch
+from ostraka.server.rpc.router import Methods
+from ostraka.server.services.watch.service import PATH, Watch
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Receiver, ServerCall
+from ostraka.transport.http2.server import Receiver
 
 if TYPE_CHECKING:
     from ostraka.node.keyspaces.sharded import OpenKeyspace
 
 
-class ShardedWatches:
-    """The Watch service for the sharded keyspaces of one member."""
+class KeyspaceWatches:
+    """Passes each stream to the watches of its keyspace."""
 
-    def __init__(self, member: Member, progress_interval: Duration) -> None:
-        self._member: Final = member
-        self._progress_interval: Final = progress_interval
+    def __init__(self, default: Watch) -> None:
+        self._default: Final = default
         self._watches: Final[dict[str, ShardedWatch]] = {}  # By keyspace. Each is created for its first stream.
 
-    def open(self, keyspace: OpenKeyspace, call: ServerCall) -> Receiver:
+    def register(self, methods: Methods) -> None:
+        methods.stream(PATH, self.open)
+
+    def open(self, rpc: Rpc) -> Receiver:
         """Serve a new stream."""
+        keyspace = rpc.keyspace
+        if keyspace is None:
+            return self._default.open(rpc.call)
         name = keyspace.keyspace.name
         if name not in self._watches:
-            self._watches[name] = ShardedWatch(self._member, keyspace, self._progress_interval)
+            self._watches[name] = ShardedWatch(rpc.member, keyspace, self._default.progress_interval)
             keyspace.on_deleted.append(partial(self._end, name))
-        return self._watches[name].open(call)
+        return self._watches[name].open(rpc.call)
 
     def _end(self, name: str) -> None:
         """End all watches of a deleted keyspace."""
@@ -67,7 +73,7 @@ class ShardedWatch(Watch):
 
     @property
     def newest_revision(self) -> int:
-        return clock_of(self._keyspace)
+        return self._keyspace.revision
 
     def _permissions_changed(self) -> None:
         super()._permissions_changed()

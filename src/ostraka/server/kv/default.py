@@ -1,0 +1,270 @@
+"""The keys of the default keyspace. Its puts and point reads are the hot path of the server.
+
+A write is encoded once as a command, and proposed. A read waits until the local state is recent enough, and needs no
+entry in the log. The point reads of a turn share one query of the state: see `_answer_points`. Their packed rows are
+cached, so that a popular key is neither decoded nor packed again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any, Final
+
+from ostraka.api.packing import pack_found_key
+from ostraka.database.commands import (
+    CheckSize,
+    Command,
+    Compact,
+    CompactDone,
+    DeleteDone,
+    DeleteRange,
+    Failure,
+    Put,
+    PutDone,
+    Range,
+    RangeDone,
+    ReadCurrent,
+    Sweep,
+    SweepDone,
+    Txn,
+    TxnDone,
+    decode_reply,
+    encode,
+)
+from ostraka.database.mvcc import decode_pair
+from ostraka.errors import OstrakaError
+from ostraka.model.consistency import Consistency
+from ostraka.model.ids import Instant
+from ostraka.model.requests import Request
+from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
+from ostraka.server.kv.levels import Levels
+from ostraka.server.kv.ranges import RangeReader, has_unread_reply, note_long_reply
+from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
+from ostraka.server.rpc.calls import PendingCall, Rpc
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.options import level_of
+from ostraka.server.rpc.runner import answer
+from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps, StopTimeout, Wait
+from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.transport.http2.batches import BatchReply
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import RequestHead
+
+MAX_CACHE_BYTES = 16 << 20
+"""Maximum size of the cache of packed rows, in bytes. When the cache is full, it is cleared."""
+
+MAX_CACHED_ROW_BYTES: Final = 4 << 10
+"""Maximum size of a cached row, in bytes. For longer rows, packing is only a small part of the work."""
+
+INVALID_SESSION_METADATA: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    "ostraka: the metadata ostraka-client, ostraka-request and ostraka-acked must be whole numbers below 2^63, "
+    "the first two of them above 0; nothing was done",
+)
+_NUMBER_USED: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    "ostraka: the session has used this ostraka-request for another method: give each request its own number; nothing "
+    "was done",
+)
+_LARGEST_ID: Final = (1 << 63) - 1
+
+
+class DefaultKV(KeyspaceKV):
+    """The default keyspace of one member."""
+
+    def __init__(self, member: Member) -> None:
+        self._member: Final = member
+        self._tally: Final = member.tally("/etcdserverpb.KV/Range")
+        self._levels: Final = Levels(member)
+        self._ranges: Final = RangeReader(member)
+        self._points: Final = ReadBatches(self._answer_points)
+        self._cache: dict[bytes, bytes] = {}
+        self._cache_bytes = 0
+
+    # Writes.
+
+    def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result] | None:
+        request = request_of(rpc, command)
+        expected: type = PutDone
+        if not isinstance(command, Put):
+            expected = TxnDone if isinstance(command, Txn) else DeleteDone
+            self._check_result_size(rpc, command, request)
+        if rpc.level is not None:
+            rpc.call.reply_trailers = self._levels.token_trailers
+        rpc.propose(request, _Write(rpc, expected).answered)
+        return None
+
+    def _check_result_size(self, rpc: Rpc, command: DeleteRange | Txn, request: Request) -> None:
+        """Refuse too large results, in a cluster whose members would still execute the command."""
+        whole = command if isinstance(command, Txn) else Txn((), (command,))
+        failure: Failure | None = self._member.query(CheckSize(whole, request.client, request.number))
+        if failure is not None and self._member.access.command_refusal(rpc.call, command) is None:
+            raise CallRefused(failure)
+
+    def compact(self, rpc: Rpc, revision: int, physical: bool) -> Steps[Result]:
+        reply = yield Wait(partial(rpc.propose, request_of(rpc, Compact(revision))))
+        done = decode_reply(reply)
+        while physical and not rpc.call.over and (type(done) is CompactDone or (type(done) is SweepDone and done.more)):
+            yield StopTimeout()
+            done = yield Propose(Sweep())
+        return response_of(self._member.packer, done) if type(done) in (CompactDone, SweepDone) else _refusal_for(done)
+
+    # Reads.
+
+    def read(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
+        if read.query is None and not read.revision:
+            if self._levels.is_recent(rpc.level, read.serializable):
+                self._points.add(rpc, read, None)
+                rpc.call.allow_batches(self._answer_batch)
+                return None
+            if rpc.level is None or rpc.level.consistency is Consistency.LINEARIZABLE:
+                self._points.add(rpc, read, self._member.group)
+                return None
+        query = read.as_range()
+        then = self._ranges.answer if query.range_end else self._answer_key
+        return self._levels.when_recent(rpc, read.serializable, then, query)
+
+    def stream(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
+        """Read a range, and answer with a stream of its parts."""
+        return self._levels.when_recent(rpc, read.serializable, self._ranges.stream, read.as_range())
+
+    def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result] | None:
+        return self._levels.when_recent(rpc, serializable, self._ranges.answer_txn, txn)
+
+    def _answer_key(self, rpc: Rpc, query: Range) -> None:
+        """Answer a read of one key with any options. A long reply waits until the client has read earlier ones."""
+        member, call = self._member, rpc.call
+        if (refusal := member.access.read_refusal(call, query.key)) is not None:
+            rpc.refuse(refusal)
+            return
+        began = rpc.tally.now()
+        found = member.query(query)
+        now = rpc.tally.now()
+        member.count_ranges(now - began, type(found) is RangeDone)
+        if type(found) is not RangeDone:
+            answer(rpc, found or SERVER_STOPPED)
+        elif found.kvs and len(found.kvs[0].value) > LARGE_REPLY_BYTES and has_unread_reply(call.connection):
+            self._ranges.answer(rpc, query)
+        else:
+            rpc.reply(response_of(member.packer, found), now)
+            note_long_reply(call)
+
+    def _answer_points(self, rpcs: list[Rpc], reads: list[Read]) -> None:
+        """Answer point reads with the current rows of their keys."""
+        member, began = self._member, self._tally.now()
+        found = member.query(ReadCurrent([read.key for read in reads]))
+        now = self._tally.now()
+        # The rows may be fewer than the keys, if they are large.
+        rows: list[bytes | None] = [] if found is None else found[1]
+        member.count_ranges(now - began, True, len(rows))
+        header = b"" if found is None else member.packer.header(found[0])
+        for place, rpc in enumerate(rpcs):
+            call, key = rpc.call, reads[place].key
+            if rpc.level is not None:
+                call.reply_trailers = self._levels.present_trailers
+            if member.access.enabled and (refusal := member.access.read_refusal(call, key)) is not None:
+                rpc.refuse(refusal)
+            elif place >= len(rows):
+                self._ranges.answer(rpc, Range(key))
+            elif (row := rows[place]) is None:
+                rpc.reply(header, now)
+            elif len(row) <= LARGE_REPLY_BYTES:
+                rpc.reply(header + (self._cache.get(row) or self._pack(row)), now)
+            elif has_unread_reply(call.connection):
+                self._ranges.answer(rpc, Range(key))
+            else:
+                rpc.reply(pack_found_key(decode_pair(row), header))
+                note_long_reply(call)
+
+    def _answer_batch(
+        self, head: RequestHead, messages: Sequence[bytes], room: int, arrived: Instant
+    ) -> BatchReply | None:
+        """Answer point reads that arrived together, if none of them needs a check or a wait: see `BatchHandler`."""
+        member, tally = self._member, self._tally
+        level = level_of(member.cluster_id, head) if head.has_options else None
+        if (
+            member.access.enabled
+            or member.unread.total
+            or member.admission_refusal(head, ServedBy.LEARNERS) is not None
+            or not self._levels.is_recent(level, True)
+        ):
+            return None
+        keys = []
+        for message in messages:
+            read = parse_point_read(message)
+            if read is None or read.revision or (level is None and not read.serializable):
+                return None
+            keys.append(read.key)
+        state = member.query(ReadCurrent(keys))
+        if state is None:
+            return None
+        revision, rows = state
+        header, cache = member.packer.header(revision), self._cache
+        replies = [header if row is None else header + (cache.get(row) or self._pack(row)) for row in rows]
+        sizes = [len(reply) for reply in replies]
+        if len(rows) < len(keys) or sum(sizes) > room or max(sizes) > SMALL_REPLY_BYTES:
+            return None
+        took = tally.now() - arrived  # Also for the reads themselves: the clock costs 1 % of a small batch.
+        tally.count_batch(len(replies), took)
+        member.count_ranges(took, True, len(replies))
+        return BatchReply(replies, b"" if level is None else self._levels.present_trailers())
+
+    def _pack(self, row: bytes) -> bytes:
+        packed = pack_found_key(decode_pair(row))
+        if len(row) <= MAX_CACHED_ROW_BYTES:
+            self._cache_bytes += 2 * len(row) + 200  # The row, the packed row, and the overhead of the objects.
+            if self._cache_bytes > MAX_CACHE_BYTES:
+                self._cache, self._cache_bytes = {}, 0
+            self._cache[row] = packed
+        return packed
+
+
+class _Write(PendingCall):
+    """A proposed write. Its callback takes less time than the step `Propose`."""
+
+    __slots__ = ("_expected",)
+
+    def __init__(self, rpc: Rpc, expected: type) -> None:
+        super().__init__(rpc)
+        self._expected = expected
+        self.start_timeout(rpc.call.connection.now)
+
+    def answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
+        if not self.stop_timeout():
+            return
+        rpc = self.rpc
+        try:
+            if reply is None:
+                assert error is not None, "there must be a reply or an error"
+                rpc.refuse(rpc.member.refusal(error))
+            elif type(done := decode_reply(reply)) is self._expected:
+                rpc.reply(response_of(rpc.member.packer, done))
+            else:
+                rpc.refuse(_refusal_for(done))
+        except Exception as unexpected:  # noqa: BLE001
+            rpc.call.abort(unexpected)
+
+
+def request_of(rpc: Rpc, command: Command) -> Request:
+    """The request that executes a command for the caller, in its session if it names one. Raises CallRefused."""
+    if rpc.member.access.enabled:
+        permitted = rpc.member.access.for_caller(rpc.call, command)
+        if not isinstance(permitted, Command):
+            raise CallRefused(permitted)
+        command = permitted
+    payload, metadata = encode(command), rpc.call.head.metadata
+    if not rpc.call.head.has_options or "ostraka-client" not in metadata:
+        return Request(payload)
+    ids = [metadata.get(name, "") for name in ("ostraka-client", "ostraka-request", "ostraka-acked")]
+    if not all(each.isascii() and each.isdigit() and len(each) < 20 for each in ids):
+        raise CallRefused(INVALID_SESSION_METADATA)
+    client, number, acked = map(int, ids)
+    if not (0 < client <= _LARGEST_ID and 0 < number <= _LARGEST_ID and acked <= _LARGEST_ID):
+        raise CallRefused(INVALID_SESSION_METADATA)
+    return Request(payload, client, number, acked)
+
+
+def _refusal_for(reply: Any) -> Refusal:
+    """The refusal for a reply that does not fit the call's method. A session may have stored it for another one."""
+    return (reply.code, reply.message) if type(reply) is Failure else _NUMBER_USED

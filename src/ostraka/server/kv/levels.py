@@ -1,0 +1,122 @@
+"""Consistency levels in the default keyspace: each is a way to wait until this member's state is recent enough.
+
+A call that names a level gets its session's new token in the trailers, and a read also the age of the state. Without a
+level, a read is linearizable, unless its request says `serializable`. Writes are the same at all levels.
+
+Evidence: tests/server/test_levels.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from ostraka.database.commands import Range, ReadCurrent, Txn
+from ostraka.model.consistency import (
+    SESSION,
+    STALENESS,
+    Consistency,
+    ReadLevel,
+    SessionToken,
+)
+from ostraka.model.durations import upper_bound
+from ostraka.model.ids import MILLISECOND, Duration, Instant
+from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, LeveledReads
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.steps import ReadIndex, Result, Steps, Wait
+from ostraka.server.tasks.member_lifecycle import membership_view
+from ostraka.transport.http2.headers import metadata_block
+
+TRAILERS_LIFETIME: Final[Duration] = MILLISECOND
+"""Time for which replies reuse the encoded trailers with the age of the state."""
+AGE_MARGIN: Final[Duration] = 2 * TRAILERS_LIFETIME
+"""Added to the age in replies. So it is a maximum for all replies that reuse the trailers, also if clocks drift."""
+
+_CURRENT_REVISION: Final = ReadCurrent([])
+
+
+def read_served_by(rpc: Rpc) -> ServedBy:
+    """The members that serve a read at the call's level."""
+    member, level = rpc.member, rpc.level
+    if level is None:
+        return ServedBy.VOTERS
+    may_be_old = level.consistency is Consistency.SESSION or level.consistency is Consistency.EVENTUAL
+    if member.group.log_damage and may_be_old and rpc.keyspace is None:
+        # During log recovery, the state is old, but committed. So it may be read, unless it is empty.
+        view = membership_view(member.host, member.group)
+        if view is not None and member.id in view.started:
+            return ServedBy.RECOVERING
+    return ServedBy.LEARNERS
+
+
+class Levels:
+    """The waits and the trailers of one member's calls."""
+
+    def __init__(self, member: Member) -> None:
+        self.member: Final = member
+        self._reads: Final = LeveledReads(member.host.clock, member.group, self._revision)
+        self._encoded = b""  # The last result of `present_trailers`, with its state, and the end of its validity.
+        self._encoded_for: object = None
+        self._encoded_until: Instant = 0
+
+    def is_recent(self, level: ReadLevel | None, serializable: bool) -> bool:
+        """True if a read need not wait."""
+        return serializable if level is None else self._reads.is_served(level)
+
+    def when_recent(
+        self, rpc: Rpc, serializable: bool, read: Callable[[Rpc, Any], None], query: Range | Txn
+    ) -> Steps[Result] | None:
+        """Call `read` with the call and its query once the state is recent enough."""
+        if not self.is_recent(rpc.level, serializable):
+            return self._wait(rpc, read, query)
+        self._read(rpc, read, query)
+        return None
+
+    def _wait(self, rpc: Rpc, read: Callable[[Rpc, Any], None], query: Range | Txn) -> Steps[Result]:
+        call = rpc.call
+        if rpc.level is None:
+            yield ReadIndex()
+        else:
+            # The refusal must arrive before the client's deadline, because it has the reason.
+            time_left = DEFAULT_MAX_WAIT if call.deadline is None else (call.deadline - call.connection.now) * 9 // 10
+            yield Wait(partial(self._reads.wait, rpc.level, time_left=time_left))
+        self._read(rpc, read, query)
+        return None
+
+    def _read(self, rpc: Rpc, read: Callable[[Rpc, Any], None], query: Range | Txn) -> None:
+        if rpc.level is not None:
+            # A long read may show the state of this moment, so the age in its reply is counted from here.
+            rpc.call.reply_trailers = partial(self._trailers, self.member.group.read_waiters.current_at)
+        read(rpc, query)
+
+    # Replies.
+
+    def _revision(self) -> int:
+        found = self.member.query(_CURRENT_REVISION)
+        return 0 if found is None else int(found[0])
+
+    def token_trailers(self) -> bytes:
+        """The session's new token, for the reply to a write."""
+        return _encoded_trailers(self.member.cluster_id, self._revision(), None)
+
+    def present_trailers(self) -> bytes:
+        """Token and age, for a reply with the present state. Encoded once per entry and `TRAILERS_LIFETIME`."""
+        now, applied = self.member.host.clock.now(), self.member.group.meta
+        if applied is not self._encoded_for or now >= self._encoded_until:
+            self._encoded_for, self._encoded_until = applied, now + TRAILERS_LIFETIME
+            self._encoded = self._trailers(self.member.group.read_waiters.current_at)
+        return self._encoded
+
+    def _trailers(self, current_at: Instant | None) -> bytes:
+        """Token and age, for a reply with a state that was current at this instant."""
+        age = self._reads.age_since(current_at)
+        text = "unknown" if age is None else upper_bound(age + AGE_MARGIN)
+        return _encoded_trailers(self.member.cluster_id, self._revision(), text)
+
+
+@lru_cache(maxsize=1024)
+def _encoded_trailers(cluster: int, revision: int, age: str | None) -> bytes:
+    fields = [(SESSION, str(SessionToken(cluster, revision)))]
+    return metadata_block(fields if age is None else [*fields, (STALENESS, age)])

@@ -1,0 +1,68 @@
+"""Parts of the handlers whose calls become commands of the default group."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from ostraka.api.packing import Packer
+from ostraka.database.commands import Command, Failure
+from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.router import Handler
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps
+from ostraka.translation.refusals import Refusal
+from ostraka.transport.http2.errors import Status
+
+VERSION_CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
+MAX_VERSION_CHECKS: Final = 60
+"""Maximum number of checks of the cluster version before a call is refused. They take three seconds."""
+
+SESSIONS_NOT_SUPPORTED: Final[Refusal] = (
+    Status.UNIMPLEMENTED,
+    "ostraka: only the methods of the KV service are executed within sessions; nothing was done",
+)
+
+
+def execute(rpc: Rpc, command: Command | Refusal, refused_as: Status | None = None) -> Steps[Any]:
+    """Execute a command for the caller. Returns its reply, which may be a `Failure`.
+
+    `refused_as`: the status for a caller without a valid user, in place of the usual one.
+    """
+    rpc.check_size()
+    if not isinstance(command, Command):
+        raise CallRefused(command)
+    if "ostraka-client" in rpc.call.head.metadata:
+        raise CallRefused(SESSIONS_NOT_SUPPORTED)
+    permitted = rpc.member.access.for_caller(rpc.call, command)
+    if not isinstance(permitted, Command):
+        raise CallRefused((refused_as or permitted[0], permitted[1]))
+    return (yield Propose(permitted, for_caller=True))
+
+
+def command_handler(
+    command_of: Callable[[Any], Command | Refusal],
+    pack: Callable[[Packer, Any, Any], bytes | Refusal],
+    refused_as: Status | None = None,
+) -> Handler:
+    """A handler for a method that is one command. `pack` gets the command's reply, and the command.
+
+    `refused_as`: the status for all errors of the database, in place of their own status.
+    """
+
+    def handle(rpc: Rpc, ask: Any) -> Steps[Result]:
+        command = command_of(ask)
+        done = yield from execute(rpc, command, refused_as)
+        if isinstance(done, Failure):
+            return refused_as or done.code, done.message
+        return pack(rpc.member.packer, done, command)
+
+    return handle
+
+
+def wait_for_version(rpc: Rpc, is_too_early: Callable[[], bool]) -> Steps[None]:
+    """Give the members of a new cluster some time to agree on a sufficient command version."""
+    for _ in range(MAX_VERSION_CHECKS):
+        if rpc.call.over or not is_too_early():
+            return
+        yield Pause(VERSION_CHECK_INTERVAL)

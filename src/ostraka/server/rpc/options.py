@@ -1,0 +1,155 @@
+"""The options in the metadata of a call: its keyspace, and its consistency level.
+
+Methods that concern the whole cluster, such as those for members and users, ignore them.
+
+Evidence: tests/server/test_sharded_keyspaces.py, test_levels.py.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from ostraka.api.services import KEYSPACE
+from ostraka.database.commands import ListKeyspaces
+from ostraka.model.consistency import (
+    CONSISTENCY,
+    MAX_STALENESS,
+    MAX_WAIT,
+    SESSION,
+    Consistency,
+    ReadLevel,
+    SessionToken,
+)
+from ostraka.model.durations import parse_duration
+from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.steps import CallRefused
+from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED, Refusal
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import RequestHead
+from ostraka.transport.http2.server import ServerCall
+
+if TYPE_CHECKING:
+    from ostraka.node.keyspaces.sharded import OpenKeyspace
+
+DEFAULT: Final = "default"
+"""The name of the keyspace that is not sharded."""
+
+OPENING: Final[Refusal] = NO_LEADER
+"""The refusal of calls on a keyspace that was just created: this member has not opened its groups yet."""
+OPENING_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
+MAX_NAME_LENGTH: Final = 80  # Maximum number of characters of an unknown name in an error.
+
+SHARDED_METHODS: Final = frozenset(
+    (
+        *(f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn", "Compact")),
+        *(f"/ostraka.v1.Transactions/{name}" for name in ("Commit", "Reserve", "Run")),
+        "/etcdserverpb.Watch/Watch",
+        "/etcdserverpb.Maintenance/Snapshot",
+    )
+)
+"""The methods that sharded keyspaces have."""
+
+_NOT_SHARDED: Final = {
+    "/etcdserverpb.KV/RangeStream": "sharded keyspaces don't stream ranges yet: use KV/Range with a limit",
+    "/etcdserverpb.Lease/": "leases don't work with sharded keyspaces yet: use them in the default keyspace",
+    "/v3lockpb.Lock/": "locks don't work with sharded keyspaces yet: use them in the default keyspace",
+    "/v3electionpb.Election/": "elections don't work with sharded keyspaces yet: use them in the default keyspace",
+    "/etcdserverpb.Maintenance/Hash": "sharded keyspaces have no hash yet",
+    "/ostraka.v1.Sessions/": "sharded keyspaces have no sessions yet: use Transactions/Commit, which is executed at "
+    "most once",
+    "/ostraka.v1.Signed/": "PBFT clusters have no sharded keyspaces yet",
+}
+"""Methods that sharded keyspaces don't have, by the beginning of their paths, with the reason and the next step."""
+
+LEVELED_METHODS: Final = frozenset(
+    f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")
+)
+"""The methods of the default keyspace that take a consistency level or a session. In sharded ones, only Range does."""
+_NAMES: Final = ", ".join(Consistency)
+
+
+def keyspace_named_by(call: ServerCall) -> str | None:
+    """The name of the call's sharded keyspace; None: it uses the default one."""
+    name = call.head.metadata.get(KEYSPACE, DEFAULT)
+    return None if name == DEFAULT else name
+
+
+def not_sharded(path: str) -> Refusal | None:
+    """The refusal of this method on sharded keyspaces. None: they have it, or it ignores keyspaces."""
+    for start, reason in _NOT_SHARDED.items():
+        if path.startswith(start):
+            return Status.UNIMPLEMENTED, f"ostraka: {reason}; nothing was done"
+    return None
+
+
+def find_keyspace(member: Member, name: str) -> OpenKeyspace | Refusal:
+    """The sharded keyspace with this name, or the refusal of calls that name it."""
+    found = None if member.keyspaces is None else member.keyspaces.get(name)
+    if found is not None:
+        return found
+    known = member.query(ListKeyspaces())
+    if known is None:
+        return SERVER_STOPPED
+    if any(each.name == name for each in known):
+        return OPENING
+    names = ", ".join(sorted(each.name for each in known))
+    shown = name[:MAX_NAME_LENGTH]
+    there = f"the sharded keyspaces are {names}" if names else "there are none yet"
+    return (
+        Status.NOT_FOUND,
+        f"ostraka: there is no sharded keyspace {shown!r}: {there}; `ostraka keyspace create NAME --sharded` creates "
+        "one; nothing was done",
+    )
+
+
+def has_levels(rpc: Rpc) -> bool:
+    """True if the call's method takes a consistency level in the call's keyspace."""
+    return rpc.tally.path in LEVELED_METHODS if rpc.keyspace is None else rpc.tally.path == "/etcdserverpb.KV/Range"
+
+
+def names_level(head: RequestHead) -> bool:
+    """True if a call with this head names a consistency level or a session."""
+    return not {CONSISTENCY, SESSION, MAX_STALENESS, MAX_WAIT}.isdisjoint(head.metadata)
+
+
+@lru_cache(maxsize=1024)
+def level_of(cluster: int, head: RequestHead) -> ReadLevel | None:
+    """The consistency level that a call names, if any. Raises CallRefused.
+
+    Without `ostraka-consistency`, the level follows from the limits that are given.
+    """
+    if not names_level(head):
+        return None
+    metadata = head.metadata
+    staleness, session = metadata.get(MAX_STALENESS), metadata.get(SESSION, "")
+    implied = Consistency.SESSION if staleness is None else Consistency.BOUNDED
+    name = metadata.get(CONSISTENCY, implied)
+    try:
+        if name not in list(Consistency):
+            raise ValueError(f"there is no consistency {name[:60]!r}: give one of {_NAMES}")
+        consistency = Consistency(name)
+        if (staleness is not None) != (consistency is Consistency.BOUNDED):
+            raise ValueError(
+                f"{MAX_STALENESS} is necessary with the consistency bounded, and can't be used with others"
+            )
+        token = SessionToken.parse(session) if session else SessionToken(cluster, 0)
+        if token.cluster != cluster:
+            raise ValueError(
+                f"this session belongs to cluster {token.cluster:x}, and this member to {cluster:x}: check the "
+                "endpoints, or begin a new session"
+            )
+        return ReadLevel(consistency, _duration(head, MAX_STALENESS), token.revision, _duration(head, MAX_WAIT))
+    except ValueError as error:
+        raise CallRefused((Status.INVALID_ARGUMENT, f"ostraka: {error}; nothing was done")) from None
+
+
+def _duration(head: RequestHead, name: str) -> Duration:
+    """A duration in the metadata; 0 if it is missing. Raises ValueError."""
+    text = head.metadata.get(name, "0")
+    try:
+        return parse_duration(text)
+    except ValueError as error:
+        raise ValueError(f"invalid {name} {text[:60]!r}: {error}") from None

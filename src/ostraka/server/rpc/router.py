@@ -1,0 +1,232 @@
+"""The pipeline that all calls pass before their handlers get them.
+
+1. The call is counted, as it becomes an `Rpc`.
+2. `Guard` authorizes it, and the keyspace that it names is found. This member may lag behind: the client may just have
+   got its token, or created its keyspace, at another member. So a refused call is checked again after a read index.
+3. After a start, local reads wait until this member has caught up: see `catching_up`.
+4. Its consistency level and its request are parsed.
+5. It is admitted, if this member can serve it now: see `Member.admission_refusal`.
+6. Its handler runs, and the call is answered with the result: see `steps`.
+
+Evidence: tests/server/test_services.py, test_access.py, test_sharded_keyspaces.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.server.auth.guard import Guard
+from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
+from ostraka.server.rpc.catching_up import catch_up, is_behind
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.options import (
+    OPENING,
+    OPENING_CHECK_INTERVAL,
+    SHARDED_METHODS,
+    find_keyspace,
+    has_levels,
+    keyspace_named_by,
+    level_of,
+    not_sharded,
+)
+from ostraka.server.rpc.runner import answer
+from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps
+from ostraka.translation.refusals import Refusal
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import RequestHead
+from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
+
+Handler = Callable[[Rpc, Any], Any]
+"""Serves a unary call with its parsed request. Returns a `Result` or `Steps[Result]`, or raises CallRefused."""
+
+MAX_OPENING_CHECKS: Final = 150
+"""Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
+
+_MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
+_MEMBERS_ARE_ELSEWHERE: Final = (
+    "ostraka: the port of a keyspace does not list members, since their client URLs lead to the default keyspace: use "
+    "the default port"
+)
+
+
+class Methods:
+    """The methods of a member. Each service registers its own."""
+
+    def __init__(self, member: Member) -> None:
+        self.member: Final = member
+        self.router: Final = Router()
+        self.pipelines: Final[dict[str, Pipeline]] = {}
+
+    def unary(
+        self,
+        path: str,
+        handler: Handler,
+        served_by: ServedBy | Callable[[Rpc, Any], ServedBy] = ServedBy.VOTERS,
+        parse: Callable[[bytes], Any] | None = None,
+    ) -> None:
+        """Register a method with one request. `served_by` may depend on the call and its parsed request.
+
+        `parse` replaces protobuf's parser. It raises DecodeError or CallRefused.
+        """
+        self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse)
+        self.router.unary(path, self.pipelines[path].serve)
+
+    def stream(self, path: str, handler: Callable[[Rpc], Receiver], served_by: ServedBy = ServedBy.VOTERS) -> None:
+        """Register a method with a stream of requests. Its receiver parses them, and ends the call."""
+        self.router.stream(path, Pipeline(self.member, path, handler, served_by, None).open)
+
+
+class Pipeline:
+    """The way of one method's calls to its handler."""
+
+    def __init__(
+        self,
+        member: Member,
+        path: str,
+        handler: Callable[..., Any],
+        served_by: ServedBy | Callable[[Rpc, Any], ServedBy],
+        parse: Callable[[bytes], Any] | None,
+    ) -> None:
+        self._member: Final = member
+        self._tally: Final = member.tally(path)
+        self._guard: Final = Guard(member.access, path)
+        self._handler: Final = handler
+        self._served_by: Final = served_by
+        self._parse: Final = parse or METHODS[path].request.FromString
+        self._is_sharded: Final = path in SHARDED_METHODS
+        self._not_sharded: Final = not_sharded(path)
+
+    def serve(self, call: ServerCall, message: bytes) -> None:
+        """Serve a unary call."""
+        rpc = Rpc(self._member, self._tally, call, len(message))
+        if self._refusal(rpc, message, False) is None and not is_behind(rpc):
+            self._handle(rpc, message)
+        else:
+            answer(rpc, self._wait(rpc, message, partial(self._handle, rpc, message)))
+
+    def serve_within(self, stream: Rpc, call: ServerCall, message: bytes) -> None:
+        """Serve a request that came on a stream, which has passed steps 2 and 3 for it."""
+        rpc = Rpc(self._member, self._tally, call, len(message))
+        rpc.keyspace = stream.keyspace
+        self._handle(rpc, message)
+
+    def open(self, call: ServerCall) -> Receiver:
+        """Serve a new stream."""
+        rpc, stream = Rpc(self._member, self._tally, call, 0), _WaitingStream(call)
+        answer(rpc, self._wait(rpc, b"", partial(self._handle_stream, rpc, stream)))
+        return stream.receiver or stream
+
+    def _refusal(self, rpc: Rpc, message: bytes, is_current: bool) -> Refusal | None:
+        """Authorize the call, and set its keyspace. `is_current`: it has waited for a read index."""
+        call = rpc.call
+        name = keyspace_named_by(call) if call.head.has_options else None
+        if name is None or not (self._is_sharded or self._not_sharded is not None):
+            return self._guard.refusal(call, message, is_current)
+        found = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
+        rpc.keyspace = None if isinstance(found, tuple) else found
+        return found if isinstance(found, tuple) else None
+
+    def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:
+        """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""
+        is_current, pauses = False, 0
+        while not rpc.call.over:
+            refusal = self._refusal(rpc, message, is_current)
+            if is_behind(rpc):
+                yield from catch_up(rpc)
+            elif refusal is None:
+                handle()
+                return None
+            elif refusal == OPENING and pauses < MAX_OPENING_CHECKS:
+                pauses += 1
+                yield Pause(OPENING_CHECK_INTERVAL)
+            elif is_current or refusal == self._not_sharded:
+                return refusal
+            else:
+                yield ReadIndex()
+                is_current = True
+        return CANCELLED
+
+    def _handle(self, rpc: Rpc, message: bytes) -> None:
+        try:
+            if rpc.call.head.has_options and has_levels(rpc):
+                rpc.level = level_of(self._member.cluster_id, rpc.call.head)
+            ask = self._parse(message)
+            self._admit(rpc, ask)
+            answer(rpc, self._handler(rpc, ask))
+        except DecodeError as error:
+            rpc.refuse(malformed(error))
+        except CallRefused as refused:
+            rpc.refuse(refused.refusal, refused.detail, refused.error)
+
+    def _handle_stream(self, rpc: Rpc, stream: _WaitingStream) -> None:
+        self._admit(rpc, None)
+        stream.receiver = self._handler(rpc)
+        rpc.call.resume()
+
+    def _admit(self, rpc: Rpc, ask: Any) -> None:
+        """Raise CallRefused if this member does not serve the call now."""
+        if not self._member.admits_all:
+            rule = self._served_by
+            refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
+            if refusal is not None:
+                raise CallRefused(refusal)
+
+
+class _WaitingStream:
+    """A stream that is paused until it has passed the pipeline. Then its handler's receiver gets all events."""
+
+    def __init__(self, call: ServerCall) -> None:
+        self.receiver: Receiver | None = None
+        call.pause()
+
+    def on_message(self, message: bytes) -> None:
+        assert self.receiver is not None, "the call is paused until then"
+        self.receiver.on_message(message)
+
+    def on_half_close(self) -> None:
+        assert self.receiver is not None, "the call is paused until then"
+        self.receiver.on_half_close()
+
+    def on_cancel(self) -> None:
+        if self.receiver is not None:
+            self.receiver.on_cancel()
+
+    def on_drained(self) -> None:
+        if self.receiver is not None:
+            self.receiver.on_drained()
+
+
+def port_router(member: Member, router: Router, keyspace: str) -> Router:
+    """The methods of a port that belongs to a keyspace: each call gets the keyspace's name as metadata."""
+    port = Router()
+    port.fields, port.on_error = router.fields, router.on_error
+
+    def add_name(call: ServerCall) -> None:
+        head = call.head
+        metadata = {**head.metadata, KEYSPACE: keyspace}
+        call.head = RequestHead(head.path, metadata, head.encoding, head.content_length)
+
+    def unary(serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
+        add_name(call)
+        serve(call, message)
+
+    def stream(serve: StreamHandler, call: ServerCall) -> Receiver:
+        add_name(call)
+        return serve(call)
+
+    def refuse_list(call: ServerCall, message: bytes) -> None:
+        Rpc(member, member.tally(_MEMBER_LIST), call, 0).refuse((Status.UNIMPLEMENTED, _MEMBERS_ARE_ELSEWHERE))
+
+    for path, route in router.routes.items():
+        if path == _MEMBER_LIST:
+            port.unary(path, refuse_list)
+        elif route.unary is not None:
+            port.unary(path, partial(unary, route.unary))
+        elif route.stream is not None:
+            port.stream(path, partial(stream, route.stream))
+    return port

@@ -1,0 +1,88 @@
+"""The results of handlers, and the steps for which a handler can wait.
+
+A handler gets a call and its parsed request, and returns the result. One that must wait is a generator. It yields a
+step, and `runner` resumes it with the step's result:
+
+    def leases(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        yield ReadIndex()
+        return pack(self.member.read(ListLeases()))
+
+A step that fails raises its error at the `yield`. If the handler does not catch it, the call is refused with etcd's
+text for this error. All steps of a call share the request timeout, which begins with the first one except `Pause`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar
+
+import msgspec
+
+from ostraka.database.commands import Command, Failure
+from ostraka.model.ids import Duration
+from ostraka.sharding.steps import Work
+from ostraka.translation.refusals import Refusal
+
+T = TypeVar("T")
+
+
+class CallRefused(Exception):
+    """Raised within a handler to refuse its call. The arguments are those of `calls.refuse`."""
+
+    def __init__(self, refusal: Refusal | Failure, detail: str = "", error: str = "") -> None:
+        self.refusal = (refusal.code, refusal.message) if isinstance(refusal, Failure) else refusal
+        self.detail = detail
+        self.error = error
+
+
+class CallTimedOut(CallRefused):
+    """Raised at the `yield` when the request timeout has passed. The step may still be executed."""
+
+
+class ReadIndex(msgspec.Struct, frozen=True, gc=False):
+    """Wait until this member has applied everything that the default group committed before. Result: None."""
+
+
+class Propose(msgspec.Struct, frozen=True, gc=False):
+    """Propose a command in the default group. Result: the reply, which may be a `Failure`.
+
+    `for_caller`: the command is from `AccessControl.for_caller`, and is repeated if users or roles change meanwhile.
+    """
+
+    command: Command
+    for_caller: bool = False
+
+
+class Coordinate(msgspec.Struct, frozen=True):
+    """Run a work of the coordinator of the call's sharded keyspace. Result: that of the work."""
+
+    work: Work[Any]
+
+
+class Pause(msgspec.Struct, frozen=True, gc=False):
+    """Wait for this time; 0: for the next turn of the event loop. Result: None."""
+
+    duration: Duration
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Call `begin` with a callback, and wait for the first call of this callback. Result: its first argument, if any.
+
+    An `OstrakaError` in the first or second argument is raised. `has_timeout`: false acts like `StopTimeout`.
+    """
+
+    begin: Callable[[Callable[..., Any]], object]
+    has_timeout: bool = True
+
+
+class StopTimeout(msgspec.Struct, frozen=True, gc=False):
+    """Stop the request timeout, so that later steps begin a new one. Result: None, at once."""
+
+
+Step = ReadIndex | Propose | Coordinate | Pause | Wait | StopTimeout
+
+Steps = Generator[Step, Any, T]
+"""A handler that waits, or a part of one."""
+
+Result = bytes | Refusal | Failure | None
+"""The reply to a call, or the reason to refuse it. None: the handler has passed the call on, to be answered later."""

@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ostraka.buckets.engine import BucketEngine
 from ostraka.buckets.messages import AnyMessage, Beat
-from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Answer, Ask, BucketReply, BucketRequest, Configure
 from ostraka.errors import OstrakaError
 from ostraka.model.buckets import Bucket, Ring, RingMember
@@ -83,7 +83,7 @@ class Member:
         self.skew = 0
         self.life = 0  # Changes with each start and crash, so that earlier callbacks are ignored.
         self.waiting: dict[int, Callable[[Result], None]] = {}
-        self.replica: BucketReplica | None = None
+        self.replica: BucketEngine | None = None
         self.alarm: int | None = None
         self.saves: dict[int, tuple[int, Save]] = {}  # Saves in progress, with the times of their ends.
 
@@ -91,7 +91,7 @@ class Member:
         self.cluster.note(f"member {self.id} starts")
         self.life += 1
         self.table = self.flushed.copy()
-        self.replica = BucketReplica(
+        self.replica = BucketEngine(
             self.id, self.disk, self.cluster.dice, self.table, tuple(self.records), self.cluster.now
         )
         self.cluster.tell(self)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from ostraka.buckets import data
 from ostraka.buckets.operations import ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Configure, Get, Scan, Session
+from ostraka.buckets.state import data
 
 from .test_actors import change
 from .test_quorums import SET, add, bucket, ready

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.buckets import hints, retries, writing
 from ostraka.buckets.messages import Forward, Write, Written
 from ostraka.buckets.operations import Add, Assign, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get
+from ostraka.buckets.serving import writing
+from ostraka.buckets.state import kept_hints, request_ids
 from ostraka.errors import NotExecuted, OutcomeUnknown, PartlyWritten, Refused, RightsElsewhere, TooFewReplicas
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.effects import Save, Send
@@ -170,7 +171,7 @@ def test_a_member_that_starts_while_it_is_cut_off_keeps_its_hints():
 
 def test_replicas_converge_without_hints(monkeypatch):
     """Cassandra drops hints after three hours, and only a manual repair finds the rest."""
-    monkeypatch.setattr(hints, "MAX_HINTS", 0)
+    monkeypatch.setattr(kept_hints, "MAX_HINTS", 0)
     cluster = ready(4, bucket(SET, 1, 2, 1))
     first, second, third = owners(cluster, b"key")
     cluster.members[third].crash()
@@ -248,7 +249,7 @@ def test_a_late_first_attempt_undoes_no_later_write(kind, first, second, expecte
 
 
 def test_a_retry_is_not_executed_by_owners_that_have_forgotten_it_before_their_start(monkeypatch):
-    monkeypatch.setattr(retries, "MAX_REMEMBERED", 1)
+    monkeypatch.setattr(request_ids, "MAX_REMEMBERED", 1)
     cluster = ready(1, bucket(COUNTER, 1, 1, 1, replicas=1))
     for name in (b"first", b"second"):
         cluster.ask(1, Change(1, b"key", Add(1), request=name))
@@ -271,7 +272,7 @@ def test_a_retry_is_acknowledged_only_if_its_owners_have_the_write():
 
 def test_a_replica_remembers_a_limited_number_of_requests(monkeypatch):
     """It does not execute a retry of a request that it may have forgotten."""
-    monkeypatch.setattr(retries, "MAX_REMEMBERED", 3)
+    monkeypatch.setattr(request_ids, "MAX_REMEMBERED", 3)
     cluster = ready(3, bucket(COUNTER, 1, 1, 1))
     for number in range(5):
         cluster.ask(1, Change(1, b"key", Add(1), request=b"%d" % number))
@@ -448,7 +449,7 @@ def test_a_replica_says_that_a_write_is_durable_only_after_its_save():
 
 
 def test_a_late_first_attempt_is_refused_after_its_retry_was_forgotten(monkeypatch):
-    monkeypatch.setattr(retries, "MAX_REMEMBERED", 3)
+    monkeypatch.setattr(request_ids, "MAX_REMEMBERED", 3)
     cluster = ready(3, bucket(COUNTER, 2, 3, 3))
     assert cluster.ask(1, Change(1, b"key", Add(100), request=b"id", age=SECOND)).value == 100
     for number in range(5):

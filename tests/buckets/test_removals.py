@@ -7,11 +7,12 @@ import tracemalloc
 import msgspec
 import pytest
 
-from ostraka.buckets import data, sessions
 from ostraka.buckets.messages import AskDeleted, RowsRead, Store
 from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Found, Get, Scan, Session
+from ostraka.buckets.serving import catching_up
+from ostraka.buckets.state import data
 from ostraka.buckets.values import types
 from ostraka.errors import NotExecuted, Refused, TooFewReplicas
 from ostraka.model.buckets import ValueType as T
@@ -125,7 +126,7 @@ def test_sessions_read_a_row_that_arrived_without_its_clock():
 
 
 def test_the_sessions_of_writers_do_not_use_up_that_of_a_reader(monkeypatch):
-    monkeypatch.setattr(sessions, "MAX_PARTITIONS", 2)
+    monkeypatch.setattr(catching_up, "MAX_PARTITIONS", 2)
     cluster = ready(1, bucket(SET, 1, 1, 1, replicas=1))
     for key in (b"a", b"b", b"c"):
         change(cluster, 1, ADD, session=change(cluster, 1, ADD, key, session=Session()).session)
@@ -145,7 +146,7 @@ def create_again(cluster, members):
 
 def test_a_member_that_lags_reads_no_deleted_bucket(monkeypatch):
     """The others need some time to remove their rows."""
-    monkeypatch.setattr("ostraka.buckets.handover.DROP_ROWS", 1)
+    monkeypatch.setattr("ostraka.buckets.background.handover.DROP_ROWS", 1)
     cluster = ready(3, bucket(SET, 2, 2, 2))
     for key in (b"key", *(b"%d" % number for number in range(150))):
         change(cluster, 1, ADD, key)
@@ -155,7 +156,7 @@ def test_a_member_that_lags_reads_no_deleted_bucket(monkeypatch):
 
 
 def test_the_rows_of_a_deleted_bucket_are_removed_also_after_a_crash(monkeypatch):
-    monkeypatch.setattr("ostraka.buckets.handover.DROP_ROWS", 1)
+    monkeypatch.setattr("ostraka.buckets.background.handover.DROP_ROWS", 1)
     cluster = ready(1, old := bucket(SET, 1, 1, 1, replicas=1))
     for key in range(200):
         change(cluster, 1, ADD, b"%d" % key)

@@ -8,14 +8,14 @@ from collections.abc import Iterable
 import msgspec
 import pytest
 
-from ostraka.buckets import hints
+from ostraka.buckets.background import hints
 from ostraka.buckets.messages import Beat, Compared, Row, Store, Write
 from ostraka.buckets.operations import Assign, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
-from ostraka.buckets.recent_writes import RecentWrites
 from ostraka.buckets.requests import Change, Changed, Get, Scan, Scanned, Session
-from ostraka.buckets.sessions import MAX_PARTITIONS
-from ostraka.buckets.store import row_key
+from ostraka.buckets.serving.catching_up import MAX_PARTITIONS
+from ostraka.buckets.state.recent_writes import RecentWrites
+from ostraka.buckets.state.store import row_key
 from ostraka.buckets.values import Cell
 from ostraka.errors import Corruption, OutcomeUnknown, Refused, TooFewReplicas
 from ostraka.model.buckets import ValueType
@@ -266,7 +266,7 @@ def test_a_scan_reads_a_limited_number_of_bytes():
 
 def test_a_value_that_is_too_large_only_shrinks(monkeypatch):
     """Otherwise a set could become larger than a message between members, which would break their connections."""
-    monkeypatch.setattr("ostraka.buckets.data.MAX_ROW_BYTES", 1000)
+    monkeypatch.setattr("ostraka.buckets.state.data.MAX_ROW_BYTES", 1000)
     cluster = ready(3, bucket(SET, 2, 2, 2))
     elements = [b"%d" % number * 100 for number in range(10)]
     results = [cluster.ask(1, Change(1, b"key", ChangeSet((each,), ()))) for each in elements]

@@ -11,12 +11,12 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.survivors import Survivor
-from ostraka.buckets.data import Data, decoded, merged
-from ostraka.buckets.merkle import root_of, rows_of
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
-from ostraka.buckets.store import Store, key_in
+from ostraka.buckets.state.data import Data, decoded, merged
+from ostraka.buckets.state.merkle import root_of, rows_of
+from ostraka.buckets.state.store import Store, key_in
 from ostraka.buckets.values import is_deleted, value
 from ostraka.database.commands import KnownBuckets
 from ostraka.model.buckets import Bucket

@@ -20,7 +20,7 @@ class Rows(Record, frozen=True, gc=False, tag=1):
     rows: tuple[tuple[bytes, bytes | None], ...]  # Keys and values; None: the row is deleted.
 
     def mark(self) -> Index:
-        """The record's number. The log may release it once the table is flushed: see `BucketReplica.written`."""
+        """The record's number. The log may release it once the table is flushed: see `BucketEngine.written`."""
         return self.number
 
 

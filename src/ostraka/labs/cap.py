@@ -12,7 +12,8 @@ from types import TracebackType
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.buckets import repair, writing
+from ostraka.buckets.background import repair
+from ostraka.buckets.serving import writing
 from ostraka.client import Client, KeyValue
 from ostraka.consensus.raft import reads, replication
 from ostraka.errors import OstrakaError

@@ -47,7 +47,7 @@ from ostraka.node.rejections import stopped_error
 from ostraka.node.snapshots.state_location import Descriptor, record_decoder
 
 if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketStatus
+    from ostraka.buckets.engine import BucketStatus
     from ostraka.node.group import Group
     from ostraka.node.host import Host
 
@@ -76,7 +76,7 @@ class BucketDriver(Driver):
 
     def __init__(self, host: Host, wall_clock: Callable[[], int]) -> None:
         """Restore the replica from the table and the log. Raises NewerFormat."""
-        from ostraka.buckets.replica import BucketReplica  # Imported here to save memory if there are no buckets.
+        from ostraka.buckets.engine import BucketEngine  # Imported here to save memory if there are no buckets.
 
         table = host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES)
         super().__init__(BUCKETS, table, can_recover_log=True)
@@ -88,7 +88,7 @@ class BucketDriver(Driver):
         self.table.put(_ACTOR, _encode(self._actor))
         rows = [each for each in records if not isinstance(each, OwnActor)]
         member, now = host.identity.member, host.clock.now()
-        self.replica: Final = BucketReplica(member, self._actor, host.dice, self.table, rows, now)
+        self.replica: Final = BucketEngine(member, self._actor, host.dice, self.table, rows, now)
         self.deadline = self.replica.deadline
         self._wall_clock: Final = wall_clock
         self._token: Token = 0

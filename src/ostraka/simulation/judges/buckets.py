@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.store import key_in, span
+from ostraka.buckets.state.store import key_in, span
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import NodeId
 

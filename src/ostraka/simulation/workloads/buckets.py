@@ -18,7 +18,7 @@ from ostraka.buckets.causality import Seen
 from ostraka.buckets.operations import Add, AnyOperation, ChangeSet
 from ostraka.buckets.requests import BucketReply, Change, Changed, Found, Get, Session
 from ostraka.buckets.ring_changes import drop
-from ostraka.buckets.writing import Writing
+from ostraka.buckets.serving.writing import Writing
 from ostraka.checkers.buckets import check_counters, check_sets
 from ostraka.checkers.domain import Failure
 from ostraka.checkers.history import Operation, Type, Value

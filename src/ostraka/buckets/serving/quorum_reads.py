@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.buckets.messages import NewerRing
 from ostraka.buckets.placement import Owners
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.consensus.quorum import at_least
@@ -15,9 +16,6 @@ from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import SECOND, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 READ_TIMEOUT: Final = 2 * SECOND
 

@@ -7,21 +7,19 @@ would survive its own removal.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.buckets.causality import Seen, includes, joined
 from ostraka.buckets.messages import ReadDone
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change
-from ostraka.buckets.surveys import Survey
+from ostraka.buckets.serving.surveys import Survey
 from ostraka.buckets.values.types import loses_to_concurrent
 from ostraka.consensus.quorum import at_least
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import SECOND
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 FETCH_TIMEOUT: Final = 1 * SECOND
 

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.buckets.data import digest_of
 from ostraka.buckets.messages import NewerRing, Read, ReadDone
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.state.data import digest_of
 from ostraka.buckets.tasks import Task
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 SURVEY_TIMEOUT: Final = 500 * MILLISECOND
 _RESEND_INTERVAL: Final = 200 * MILLISECOND

@@ -9,124 +9,27 @@ know the new ring. From then on, the earlier owner accepts only writes that the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
-from ostraka.buckets.causality import Context
-from ostraka.buckets.placement import PARTITIONS, Owners
+from ostraka.buckets.placement import PARTITIONS
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Configure
-from ostraka.buckets.store import span
+from ostraka.buckets.state.store import span
 from ostraka.buckets.tasks import Task
 from ostraka.model.buckets import Bucket, Ring
-from ostraka.model.ids import MILLISECOND, Count, Duration, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
+from ostraka.model.ids import MILLISECOND, Count
 
 DROP_ROWS: Final = 500
 """The number of rows that are removed in one step after a partition has moved away."""
 _DROP_INTERVAL: Final = 10 * MILLISECOND
 
 
-class Handover:
-    """The data that this replica has compared with other owners, and what it must still fetch."""
-
-    def __init__(self, replica: BucketReplica) -> None:
-        self._replica: Final = replica
-        self.gone: Final[set[NodeId]] = set()  # Members that were removed from the cluster, or dropped.
-        # For each bucket and peer: the start of the last complete comparison of each partition.
-        self._compared: Final[dict[tuple[Count, NodeId], dict[int, Instant]]] = {}
-        self._gaps: Final[dict[tuple[Count, int], tuple[Instant, Context]]] = {}  # The time when each was found.
-        self._missing: Final[dict[Count, dict[NodeId, list[int]]]] = {}  # The last results of `missing`.
-        self._epoch_began: Instant = 0
-
-    def begin_epoch(self) -> None:
-        """Compare all data again: the other owners may have accepted writes under the earlier ring."""
-        self._missing.clear()
-        self._epoch_began = self._replica.now
-
-    def set_members(self, ring: set[NodeId], present: set[NodeId]) -> None:
-        """Note members of the ring that are not present. Nobody waits for their data, unless they join again."""
-        if ring - present - self.gone:
-            self._replica.requests.lose(self._replica.now)
-        self.gone.update(ring)
-        self.gone.difference_update(present)
-        self._missing.clear()
-
-    def _needed(self, owners: Owners) -> set[NodeId]:
-        """The owners whose data this replica must have before it can take part in reads."""
-        return set(owners.coordinators) - {self._replica.id} - self.gone
-
-    def has_all(self, bucket: Bucket, partition: int, since: Instant) -> bool:
-        """True if the replica has all data that the other owners had at this time."""
-        needed = self._needed(self._replica.owners(bucket, partition))
-        return all(self._compared.get((bucket.number, peer), {}).get(partition, -1) >= since for peer in needed)
-
-    def compared(self, bucket: Bucket, peer: NodeId, partitions: Iterable[int], began: Instant) -> None:
-        """Note that the replica has all data that the peer had at the beginning of a comparison."""
-        data, number = self._replica.data, bucket.number
-        if self._missing.get(number):
-            del self._missing[number]
-        self._compared.setdefault((number, peer), {}).update(dict.fromkeys(partitions, began))
-        for partition in partitions:
-            known = data.knowledge(number, partition)
-            if not known.whole and self.has_all(bucket, partition, self._epoch_began):
-                known.whole = True
-                data.changed(number, partition)
-            if known.beyond:
-                found, gaps = self._gaps.setdefault((number, partition), (self._replica.now, known.gaps()))
-                if self.has_all(bucket, partition, found):
-                    known.give_up(gaps)
-                    data.changed(number, partition)
-                    del self._gaps[number, partition]
-
-    def complete_alone(self) -> None:
-        """Mark the partitions as complete that no other member could complete."""
-        for bucket in self._replica.buckets.values():
-            for partition in range(PARTITIONS):
-                owners, known = (
-                    self._replica.owners(bucket, partition),
-                    self._replica.data.knowledge(bucket.number, partition),
-                )
-                if not known.whole and owners.everyone and not self._needed(owners):
-                    known.whole = True
-                    self._replica.data.changed(bucket.number, partition)
-
-    def missing(self, bucket: Bucket) -> dict[NodeId, list[int]]:
-        """For each peer, the partitions whose data this replica must still fetch."""
-        if bucket.number in self._missing:
-            return self._missing[bucket.number]
-        found: dict[NodeId, list[int]] = {}
-        for partition in range(PARTITIONS):
-            owners = self._replica.owners(bucket, partition)
-            is_joining = self._replica.id in owners.now and not set(owners.before) <= set(owners.now)
-            is_whole = self._replica.data.knowledge(bucket.number, partition).whole
-            if self._replica.id in owners.everyone and (is_joining or not is_whole):
-                for peer in sorted(self._needed(owners)):
-                    if self._compared.get((bucket.number, peer), {}).get(partition, -1) < self._epoch_began:
-                        found.setdefault(peer, []).append(partition)
-        self._missing[bucket.number] = found
-        return found
-
-    def is_complete(self) -> bool:
-        """True if this replica has all data that it owns in this epoch."""
-        return not any(self.missing(bucket) for bucket in self._replica.buckets.values())
-
-    def lag(self) -> Duration:
-        """The time since the data of all partitions were last equal to those of all their other owners."""
-        replica, now = self._replica, self._replica.now
-        times = [
-            self._compared.get((bucket.number, peer), {}).get(partition, replica.configured_at)
-            for bucket in replica.buckets.values()
-            for peer in replica.ring_members()
-            for partition in replica.shared_partitions(bucket, peer)
-        ]
-        return now - min(times, default=now)
-
-
 def on_configure(replica: BucketReplica, event: Configure) -> None:
     """Adopt the newest ring and buckets."""
     ring_members = {each.member for each in (*event.ring.members, *event.ring.before)}
+    if ring_members - set(event.members) - replica.handover.gone:
+        replica.requests.lose(replica.now)
     replica.handover.set_members(ring_members, set(event.members))
     replica.data.stores_deltas = event.stores_deltas
     adopt_buckets(replica, event.buckets)
@@ -156,7 +59,7 @@ def on_data_lost(replica: BucketReplica) -> None:
     """Take no part in reads until all data is compared with the other owners."""
     for number in replica.buckets:
         _mark_incomplete(replica, number)
-    replica.handover.begin_epoch()
+    replica.handover.begin_epoch(replica.now)
     replica.handover.complete_alone()
 
 
@@ -187,7 +90,7 @@ def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
     if ring.epoch <= replica.epoch:
         return
     replica.set_ring(ring)
-    replica.handover.begin_epoch()
+    replica.handover.begin_epoch(replica.now)
     numbers = replica.data.store.numbers
     if ring.epoch <= numbers.epoch:
         return  # The replica has restarted.

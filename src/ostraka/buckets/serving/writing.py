@@ -8,22 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from ostraka.buckets.actors import is_confirmed, when_confirmed
 from ostraka.buckets.causality import MAX_EARLIER_WRITES, Dot, Seen, joined
-from ostraka.buckets.clocks import Knowledge
-from ostraka.buckets.data import StoredDelta, changed_by
 from ostraka.buckets.messages import NeedRow, NewerRing, Origin, Row, Write, Written
-from ostraka.buckets.own_writes import change_own_row
-from ostraka.buckets.peers import MAX_SKEW
 from ostraka.buckets.placement import Owners, partition_of
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
-from ostraka.buckets.retries import place_of, when_new
-from ostraka.buckets.rights import Rights, spends
+from ostraka.buckets.serving.actors import is_confirmed, when_confirmed
+from ostraka.buckets.serving.own_writes import change_own_row
+from ostraka.buckets.serving.retries import when_new
+from ostraka.buckets.serving.rights import Rights, spends
 from ostraka.buckets.sessions import after_seeing, dependencies
+from ostraka.buckets.state.clocks import Knowledge
+from ostraka.buckets.state.data import StoredDelta, changed_by
+from ostraka.buckets.state.peers import MAX_SKEW
+from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, value
 from ostraka.buckets.values.bounded_counters import TooFewRights
@@ -39,9 +41,6 @@ from ostraka.errors import (
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 WRITE_TIMEOUT: Final = 4 * SECOND
 HINT_DELAY: Final = 400 * MILLISECOND

@@ -14,14 +14,14 @@ from typing import Final
 import msgspec
 
 from ostraka.buckets.causality import Actor
-from ostraka.buckets.clocks import Knowledge
-from ostraka.buckets.merkle import RecentChanges, Tree, digest, root_of, rows_of
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.requests import Session
 from ostraka.buckets.sessions import join
-from ostraka.buckets.store import DELETED, DELTA, ROW, TOMBSTONE, Store, key_in, row_key, span
+from ostraka.buckets.state.clocks import Knowledge
+from ostraka.buckets.state.merkle import RecentChanges, Tree, digest, root_of, rows_of
+from ostraka.buckets.state.store import DELETED, DELTA, ROW, TOMBSTONE, Store, key_in, row_key, span
 from ostraka.buckets.values import Cell, Delta, applied, is_deleted, merge
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count

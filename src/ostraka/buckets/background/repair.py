@@ -8,21 +8,19 @@ Departs:  after a comparison, the replica that has begun it has all writes that 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.buckets.data import Data, decoded
-from ostraka.buckets.hints import is_delivering
-from ostraka.buckets.merkle import Tree, children, digest, partition_of_node, root_of
+from ostraka.buckets.background.hints import is_delivering
 from ostraka.buckets.messages import Clocks, Compare, Compared, NodeSummary, Row, Store
 from ostraka.buckets.placement import partition_of
-from ostraka.buckets.store import key_in
-from ostraka.buckets.tasks import Task
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.state.comparisons import OpenComparison, Visit
+from ostraka.buckets.state.data import Data, decoded
+from ostraka.buckets.state.merkle import Tree, children, digest, partition_of_node, root_of
+from ostraka.buckets.state.store import key_in
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import SECOND, Count, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 MAX_NODES: Final = 128
 """The maximum number of nodes in one request."""
@@ -41,14 +39,6 @@ RESEND_INTERVAL: Final = 2 * SECOND
 MAX_DELIVERY_WAIT: Final = 30 * SECOND
 """The maximum time for which missed writes delay the comparison with a peer. Hints may arrive without a pause."""
 _DIGEST_BYTES: Final = 8
-
-
-class Visit:
-    """The last comparison that a peer has begun with this replica."""
-
-    number: Count = 0
-    last: Instant = 0  # The time of its last request.
-    given_way: Count = 0  # The number of the one to which this replica has given way since its own last comparison.
 
 
 def _gives_way(replica: BucketReplica, bucket: Count, peer: NodeId) -> bool:
@@ -90,7 +80,7 @@ def compare(replica: BucketReplica, bucket: Bucket, peer: NodeId, partitions: It
         replica.tasks.begin(task, replica.now)
 
 
-class Comparison(Task):
+class Comparison(OpenComparison):
     """A comparison with one peer. If it is about all partitions, it begins with one digest for all."""
 
     def __init__(self, replica: BucketReplica, bucket: Bucket, peer: NodeId, partitions: Iterable[int] | None) -> None:
@@ -100,9 +90,8 @@ class Comparison(Task):
         self._peer: Final = peer
         self._partitions: Final = replica.shared_partitions(bucket, peer) if partitions is None else tuple(partitions)
         is_changing = replica.is_ring_changing()  # Then new owners need the clocks, even if they are equal.
-        # True if the next request has no nodes, but the digest of all partitions.
         self.is_summary = partitions is None and not is_changing
-        self.is_regular: Final = partitions is None
+        self.is_regular = partitions is None
         self.began: Final[Instant] = replica.now
         self._epoch: Final = replica.epoch
         self._waiting = [root_of(each) for each in self._partitions]  # Nodes that must be compared.
@@ -232,7 +221,7 @@ class Comparison(Task):
                 replica.data.changed(self._bucket, partition)
                 for place, dot in clocks.requests:
                     replica.requests.remember(place, dot, replica.now)
-        replica.handover.compared(self._settings, self._peer, done, self.began)
+        replica.handover.compared(self._settings, self._peer, done, self.began, replica.now)
 
 
 def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None:

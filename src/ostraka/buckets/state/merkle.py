@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Final
 
 from ostraka.buckets.placement import PARTITION_BITS, PARTITIONS
-from ostraka.buckets.store import MAX_KEY_BYTES, Store, span
+from ostraka.buckets.state.store import MAX_KEY_BYTES, Store, span
 from ostraka.model.ids import Count
 
 CHILD_BITS: Final = 2

@@ -7,88 +7,21 @@ coordinators also send it their own recent writes.
 
 from __future__ import annotations
 
-from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-import msgspec
-
-from ostraka.buckets.data import decoded, merged
-from ostraka.buckets.messages import Row, Store, Stored, Write, Written
+from ostraka.buckets.messages import Store, Stored, Write, Written
 from ostraka.buckets.placement import partition_of
-from ostraka.buckets.store import HINT, key_in, row_key
-from ostraka.buckets.store import Store as Table
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.state.data import decoded
+from ostraka.buckets.state.kept_hints import BATCH_BYTES, BATCH_ROWS, hint_place
+from ostraka.buckets.state.store import key_in
 from ostraka.buckets.tasks import Task
 from ostraka.model.events import Message
-from ostraka.model.ids import SECOND, Count, NodeId
+from ostraka.model.ids import SECOND, NodeId
 
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
-
-MAX_HINTS = 100_000
-"""The maximum number of hints on a member. It refuses more, so a write may not reach W."""
-MAX_HINT_BYTES: Final = 64 << 20
-"""The maximum size of all hints on a member."""
-_BATCH_ROWS: Final = 250
-_BATCH_BYTES: Final = 512 << 10
 _DELIVERY_TIMEOUT: Final = 5 * SECOND
 _DELIVERY_PAUSE: Final = 1 * SECOND
 """A replica takes part in anti-entropy again if it has received no missed writes for this time."""
-
-_encode: Final = msgspec.msgpack.Encoder().encode
-
-
-class Hints:
-    """The hints that this replica keeps."""
-
-    def __init__(self, store: Table) -> None:
-        self._store: Final = store
-        self.count = self.size = 0
-        self.homes: Final[dict[NodeId, int]] = {}  # The number of hints for each owner.
-        for place, value in store.scan(HINT, HINT + b"\xff" * 9):
-            self._count(place, 1, len(place) + len(value))
-
-    def _count(self, place: bytes, rows: int, size: int) -> None:
-        home = int.from_bytes(place[1:9], "big")
-        self.count += rows
-        self.size += size
-        self.homes[home] = self.homes.get(home, 0) + rows
-        if not self.homes[home]:
-            del self.homes[home]
-
-    def keep(self, home: NodeId, bucket: Count, key: bytes, row: Row) -> bool:
-        """Keep a row for this owner. Returns False if there is no room."""
-        place = _place(home, row_key(bucket, key))
-        old = self._store.get(place)
-        new = _encode(merged(None if old is None else decoded(old), row))
-        size = len(new) - len(old) if old is not None else len(place) + len(new)
-        if self.size + size > MAX_HINT_BYTES or (old is None and self.count >= MAX_HINTS):
-            return False
-        self._store.put(place, new)
-        self._count(place, old is None, size)
-        return True
-
-    def next(self, home: NodeId) -> list[tuple[bytes, bytes]]:
-        """The next hints for an owner, all of one bucket."""
-        start = HINT + home.to_bytes(8, "big")
-        batch, size = list[tuple[bytes, bytes]](), 0
-        for place, value in islice(self._store.scan(start, start + b"\xff" * 13), _BATCH_ROWS):
-            if (batch and place[9:13] != batch[0][0][9:13]) or size >= _BATCH_BYTES:
-                break
-            batch.append((place, value))
-            size += len(place) + len(value)
-        return batch
-
-    def remove(self, hints: list[tuple[bytes, bytes]]) -> None:
-        """Remove these hints, except for those that have changed since."""
-        for place, value in hints:
-            if self._store.get(place) == value:
-                self._store.put(place, None)
-                self._count(place, -1, -len(place) - len(value))
-
-
-def _place(home: NodeId, row: bytes) -> bytes:
-    """The key under which the table stores this owner's hint for a row."""
-    return HINT + home.to_bytes(8, "big") + row[1:]
 
 
 def on_hint(replica: BucketReplica, sender: NodeId, message: Write) -> None:
@@ -146,7 +79,7 @@ class _Delivery(Task):
         """The next recent writes that the owner has missed, all of one bucket, in the form of hints."""
         replica, batch, size = self._replica, list[tuple[bytes, bytes]](), 0
         replica.data.fold()
-        while self._missed and len(batch) < _BATCH_ROWS and size < _BATCH_BYTES:
+        while self._missed and len(batch) < BATCH_ROWS and size < BATCH_BYTES:
             row, changed = self._missed[-1]
             if batch and batch[0][0][9:13] != row[1:5]:
                 break
@@ -157,7 +90,7 @@ class _Delivery(Task):
             if bucket is None or self._home not in replica.owners(bucket, partition_of(key_in(row))).everyone:
                 continue
             if (value := replica.data.store.get(row)) is not None:
-                batch.append((_place(self._home, row), value))
+                batch.append((hint_place(self._home, row), value))
                 size += len(value)
         return batch
 

@@ -6,21 +6,19 @@ don't bring the key back: see `Data.absorb`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from ostraka.buckets.background.handover import delete_bucket
 from ostraka.buckets.causality import joined
-from ostraka.buckets.data import digest_of
-from ostraka.buckets.handover import delete_bucket
 from ostraka.buckets.messages import AskDeleted, Deleted, Purge
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.state.data import digest_of
 from ostraka.buckets.tasks import Task
 from ostraka.buckets.values import is_deleted
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import SECOND, Count, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 MAX_ROWS: Final = 500
 """The maximum number of tombstones in one question."""

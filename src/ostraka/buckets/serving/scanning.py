@@ -8,22 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import reduce
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.buckets.causality import Seen, joined
-from ostraka.buckets.data import merged
 from ostraka.buckets.messages import ReadRows, Row, RowsRead
-from ostraka.buckets.quorum_reads import QuorumRead, Reply
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Scan, Scanned, Session
+from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing, join
-from ostraka.buckets.store import row_key
+from ostraka.buckets.state.data import merged
+from ostraka.buckets.state.store import row_key
 from ostraka.buckets.values import Cell, is_deleted, value
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 
 def begin(replica: BucketReplica, bucket: Bucket, request: Scan, reply: Reply) -> None:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.buckets import hints, repair, tombstones
+from ostraka.buckets.background import hints, repair, tombstones
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.tasks import Task
 from ostraka.model.ids import MILLISECOND, SECOND, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 INTERVAL: Final = 1 * SECOND
 TOMBSTONE_INTERVAL: Final = 5

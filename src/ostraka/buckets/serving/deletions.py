@@ -7,16 +7,14 @@ deleted bucket, which clients mean for a new one with the same name.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.buckets.handover import delete_bucket
+from ostraka.buckets.background.handover import delete_bucket
 from ostraka.buckets.messages import AskDeleted, Deleted
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.tasks import Task
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 ANNOUNCEMENT_TIMEOUT: Final = 2 * SECOND
 _RESEND_INTERVAL: Final = 200 * MILLISECOND

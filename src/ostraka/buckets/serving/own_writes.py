@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.buckets.data import StoredDelta, changed_by
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change
-from ostraka.buckets.retries import place_of
 from ostraka.buckets.sessions import dependencies
+from ostraka.buckets.state.data import StoredDelta, changed_by
+from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.values import Delta, change
 from ostraka.buckets.values.write import RESTORE_FACTOR
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 _NUMBER_INTERVAL: Final = 1000  # Nanoseconds.
 

@@ -9,16 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.buckets.actors import when_confirmed
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AskRights, NewerRing, ReadDone, RightsGiven
 from ostraka.buckets.operations import Add, AnyOperation, ChangeMap, TakeOver, Transfer
-from ostraka.buckets.own_writes import change_own_row
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change
-from ostraka.buckets.surveys import survey
+from ostraka.buckets.serving.actors import when_confirmed
+from ostraka.buckets.serving.own_writes import change_own_row
+from ostraka.buckets.serving.surveys import survey
 from ostraka.buckets.tasks import Task
 from ostraka.buckets.values import rights
 from ostraka.buckets.values.cells import Place
@@ -26,9 +27,6 @@ from ostraka.errors import NotExecuted
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, SECOND, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 RIGHTS_TIMEOUT: Final = 1 * SECOND
 _RESEND_INTERVAL: Final = 250 * MILLISECOND

@@ -6,17 +6,18 @@ Only owners coordinate. So the coordinator's disk is always the first one that h
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from ostraka.buckets import reading, scanning, writing
-from ostraka.buckets.data import MAX_ROW_BYTES
-from ostraka.buckets.fetching import when_fetched
 from ostraka.buckets.messages import Beat, Forward, Forwarded
 from ostraka.buckets.placement import PARTITIONS, partition_of
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Failed, Get, Scan, error, failed, received
-from ostraka.buckets.sessions import when_caught_up
+from ostraka.buckets.serving import reading, scanning, writing
+from ostraka.buckets.serving.catching_up import when_caught_up
+from ostraka.buckets.serving.fetching import when_fetched
+from ostraka.buckets.state.data import MAX_ROW_BYTES
 from ostraka.buckets.tasks import MAX_TASKS, Task
 from ostraka.buckets.values.types import stored_size
 from ostraka.buckets.values.write import RESTORE_FACTOR
@@ -32,9 +33,6 @@ from ostraka.errors import (
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 REQUEST_TIMEOUT: Final = 5 * SECOND
 """The maximum time until a request is answered."""

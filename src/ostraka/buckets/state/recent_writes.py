@@ -10,7 +10,7 @@ from collections import OrderedDict
 from itertools import takewhile
 from typing import Final
 
-from ostraka.buckets.store import MAX_KEY_BYTES, row_key
+from ostraka.buckets.state.store import MAX_KEY_BYTES, row_key
 from ostraka.model.ids import Count, Instant
 
 MAX_RECENT_WRITES: Final = 50_000

@@ -5,22 +5,20 @@ The other owners get the digest of the coordinator's row, and send theirs only i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.buckets.causality import Seen
-from ostraka.buckets.data import digest_of, merged
 from ostraka.buckets.messages import Read, ReadDone, Row, Store, Stored
 from ostraka.buckets.placement import partition_of
-from ostraka.buckets.quorum_reads import QuorumRead, Reply
+from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Found, Get, Session
+from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing
+from ostraka.buckets.state.data import digest_of, merged
 from ostraka.buckets.values import is_deleted, value
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import NodeId
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 
 def begin(replica: BucketReplica, bucket: Bucket, request: Get, reply: Reply) -> None:

@@ -8,15 +8,12 @@ can't be asked, the replica takes a new actor. It does not always take one, beca
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from ostraka.buckets.messages import ReadDone
 from ostraka.buckets.placement import partition_of
-from ostraka.buckets.surveys import survey
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.serving.surveys import survey
 from ostraka.model.buckets import Bucket
-
-if TYPE_CHECKING:
-    from ostraka.buckets.replica import BucketReplica
 
 
 def is_confirmed(replica: BucketReplica, bucket: Bucket, partition: int) -> bool:

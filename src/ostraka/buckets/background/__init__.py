@@ -1,0 +1,1 @@
+"""The work by which replicas converge: hints, anti-entropy, changes of the ring, and removal of tombstones."""

@@ -1,0 +1,233 @@
+"""The engine of the buckets: the method `step`, and the handler of each event and request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from ostraka.buckets import messages
+from ostraka.buckets.background import hints, repair, tombstones
+from ostraka.buckets.background.handover import adopt_ring, continue_deletions, on_configure, on_data_lost
+from ostraka.buckets.background.upkeep import TreeBuilding, Upkeep
+from ostraka.buckets.causality import Actor, includes
+from ostraka.buckets.placement import PARTITIONS
+from ostraka.buckets.records import AnyRecord
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, Configure, DataLost, Scanned, Session
+from ostraka.buckets.serving import coordination, deletions, reading, retries, rights, scanning, writing
+from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
+from ostraka.model import events
+from ostraka.model.effects import Effect, Save
+from ostraka.model.events import Event, Message
+from ostraka.model.ids import Count, Dice, Instant, NodeId, SaveToken, Token
+from ostraka.model.machine import Table
+
+
+class BucketStatus(msgspec.Struct, frozen=True):
+    """The status of a bucket replica, for metrics and `ostraka doctor`."""
+
+    epoch: Count  # The epoch of the ring that it uses; 0: it knows no ring.
+    handed_over: bool  # All owners have their data, so `Ring.before` can be emptied.
+    hints: int  # Writes that are kept for other members.
+    hint_bytes: int
+    siblings: int  # The largest number of siblings that a read has found since the start.
+    tombstones: int  # Deleted keys whose owners have not all confirmed the deletion.
+    repair_lag: int  # Nanoseconds since the oldest complete comparison of a partition with all its owners.
+    unreachable: tuple[NodeId, ...]  # The members of the ring that it can't reach.
+
+
+class BucketEngine(BucketReplica):
+    """A deterministic state machine without I/O, which is driven like `ostraka.model.engine.Engine`.
+
+    Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `requests.Ask`,
+    `requests.Configure` and `requests.DataLost`. Effects: `Save`, `Send`, `Discarded` and `requests.Answer`. The driver
+    commits the table after each step.
+    """
+
+    def __init__(
+        self, own_id: NodeId, actor: Actor, dice: Dice, table: Table, records: Sequence[AnyRecord], now: Instant
+    ) -> None:
+        super().__init__(own_id, actor, dice, table, records, now)
+        self._open: Final[set[Token]] = set()  # Requests of own clients without an answer.
+        self._has_failed = False
+        self.tasks.begin(Upkeep(self), now)
+        continue_deletions(self)
+
+    # ---- The driver's interface --------------------------------------------------------------------------------------
+
+    @property
+    def deadline(self) -> Instant | None:
+        """The time at which the driver must call `step` with a `Wake`, unless another event comes first."""
+        return None if self._has_failed else self.tasks.deadline
+
+    @property
+    def written(self) -> Count:
+        """The table has the rows of all records up to this mark. After a flush, release them from the log."""
+        return self.data.store.written
+
+    def step(self, happened: Sequence[Event], now: Instant) -> list[Effect]:
+        """Process all events of one turn. `now` never goes back."""
+        assert now >= self.now, f"time went back from {self.now} to {now}"
+        self.now = now
+        for event in happened:
+            self._handle(event)
+        if not self._has_failed:
+            self.tasks.run_due(now)
+        self.data.end_turn()
+        effects, self.effects = self.effects, []
+        if (record := self.data.store.take_record(self._last_save + 1)) is not None:
+            self._last_save += 1
+            effects.insert(0, Save(self._last_save, (record,)))
+        return effects
+
+    def status(self) -> BucketStatus:
+        return BucketStatus(
+            epoch=self.epoch,
+            handed_over=self._all_have_handed_over(),
+            hints=self.hints.count,
+            hint_bytes=self.hints.size,
+            siblings=self.siblings,
+            tombstones=self.data.tombstones,
+            repair_lag=self._repair_lag(),
+            unreachable=tuple([each for each in self.ring_members() if not self.is_reachable(each)]),
+        )
+
+    def has_seen(self, session: Session) -> bool:
+        """True if this replica has all writes of a session, which may be invented, and name unknown buckets."""
+        return all(
+            bucket in self.buckets
+            and partition in range(PARTITIONS)
+            and includes(self.knowledge(bucket, partition).seen, context)
+            for bucket, partition, context in session.seen
+        )
+
+    def _repair_lag(self) -> int:
+        times = [
+            self.handover.compared_at(bucket, peer, partition, self.configured_at)
+            for bucket in self.buckets.values()
+            for peer in self.ring_members()
+            for partition in self.shared_partitions(bucket, peer)
+        ]
+        return self.now - min(times, default=self.now)
+
+    def _all_have_handed_over(self) -> bool:
+        return self.handover.is_complete() and all(
+            self.peers.handed_over.get(node) == self.epoch or node in self.handover.gone for node in self.ring_members()
+        )
+
+    # ---- Events ------------------------------------------------------------------------------------------------------
+
+    def _handle(self, event: Event) -> None:
+        if self._has_failed:
+            if isinstance(event, Ask):
+                failure = TooFewReplicas("this member's disk failed, so nothing was done: ask another member")
+                self.effects.append(Answer(event.token, failure))
+            return
+        match event:
+            case events.Receive():
+                self.peers.heard(event.sender, self.now)
+                self._receive(event.sender, event.message)
+            case events.Saved():
+                self._on_saved(event.token)
+            case Ask():
+                self.peers.set_time(event.wall_clock, self.now)
+                self._open.add(event.token)
+                reply = partial(self._answer, event.token)
+                if isinstance(event.request, Announce):
+                    deletions.announce(self, event.request.bucket, partial(reply, Scanned((), None)))
+                else:
+                    coordination.handle(self, event.request, event.wall_clock, reply, forwarded=False)
+            case Configure():
+                on_configure(self, event)
+                self.configured_at = self.now
+                self.tasks.begin(TreeBuilding(self), self.now)
+            case DataLost():
+                on_data_lost(self)
+            case events.LinkUp():
+                self.peers.link_up(event.peer)
+            case events.LinkDown():
+                self.peers.link_down(event.peer)
+            case events.StoodStill():
+                self.peers.stood_still(self.now)
+            case events.SaveFailed():
+                self._fail()
+
+    def _receive(self, sender: NodeId, message: Message) -> None:
+        """Handle a request, or pass an answer to its task. Requests are only handled if both have the same ring."""
+        if isinstance(message, messages.NewerRing):
+            adopt_ring(self, message.ring)
+        elif isinstance(message, messages.Beat):
+            self._on_beat(sender, message)
+        elif isinstance(message, messages.Forward):
+            coordination.on_forward(self, sender, message)
+            return
+        elif (handler := REQUESTS.get(type(message))) is not None:
+            epoch, ring = message.epoch, None if self.placement is None else self.placement.ring  # type: ignore[attr-defined]
+            if epoch == self.epoch:
+                handler(self, sender, message)
+            elif epoch < self.epoch and ring is not None:
+                self.send_now(sender, messages.NewerRing(getattr(message, "number", 0), ring))
+            else:
+                self.discard(sender, "a request with a newer ring")  # The sender answers the next `Beat` with it.
+            return
+        self.tasks.on_answer(getattr(message, "number", 0), sender, message)
+
+    def _on_beat(self, sender: NodeId, message: messages.Beat) -> None:
+        """Handle a heartbeat, and send the newer ring if the sender lacks it."""
+        self.peers.compare_clock(sender, message.wall_clock, self.now)
+        self.peers.lives[sender] = message.life
+        if message.handed_over:
+            self.peers.handed_over[sender] = message.epoch
+        if message.epoch < self.epoch and self.placement is not None:
+            self.send_now(sender, messages.NewerRing(0, self.placement.ring))
+        if sender not in self.ring_members() and not self._is_outside_ring():
+            self.send_beat(sender)  # It must know which owners can be reached.
+
+    def _on_saved(self, token: SaveToken) -> None:
+        self._saved = token
+        self.data.store.saved(token)
+        while self._after_saves and self._after_saves[0][0] <= token:
+            self._after_saves.popleft()[1]()
+
+    def _fail(self) -> None:
+        """Stop until the next start: a failed save can't be repeated safely."""
+        self._has_failed = True
+        for token in sorted(self._open):
+            self._answer(token, OutcomeUnknown("this member's disk failed; the request may have been executed"))
+
+    def _answer(self, token: Token, reply: BucketReply | OstrakaError) -> None:
+        """Answer a client of this member, once."""
+        if token in self._open:
+            self._open.remove(token)
+            self.effects.append(Answer(token, reply))
+
+    def _is_outside_ring(self) -> bool:
+        """True if this replica stores nothing. Two such replicas would answer each other's heartbeats for ever."""
+        ring = None if self.placement is None else self.placement.ring
+        return ring is not None and self.id not in [each.member for each in (*ring.members, *ring.before)]
+
+
+def _on_purge(replica: BucketReplica, sender: NodeId, message: messages.Purge) -> None:
+    if message.bucket in replica.buckets:
+        tombstones.purge(replica, message.bucket, message.rows)
+
+
+def _on_write(replica: BucketReplica, sender: NodeId, message: messages.Write) -> None:
+    (hints.on_hint if message.home else writing.on_write)(replica, sender, message)
+
+
+REQUESTS: Final[dict[type[Message], Callable[[BucketReplica, NodeId, Any], None]]] = {
+    messages.Write: _on_write,
+    messages.Read: reading.on_read,
+    messages.ReadRows: scanning.on_read_rows,
+    messages.Store: reading.on_store,
+    messages.Compare: repair.on_compare,
+    messages.AskDeleted: tombstones.on_ask_deleted,
+    messages.Purge: _on_purge,
+    messages.AskRequest: retries.on_ask_request,
+    messages.AskRights: rights.on_ask_rights,
+}
+"""The handler of each request between replicas."""

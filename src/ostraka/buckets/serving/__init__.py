@@ -1,0 +1,1 @@
+"""The requests of clients. `coordination` receives each one."""

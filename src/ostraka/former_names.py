@@ -6,6 +6,15 @@
 from typing import Final
 
 MODULES: Final = {
+    "ostraka.checkers.cycles": "ostraka.checkers.search.cycles",
+    "ostraka.checkers.documents": "ostraka.checkers.formats.documents",
+    "ostraka.checkers.edn": "ostraka.checkers.formats.edn",
+    "ostraka.checkers.general_search": "ostraka.checkers.search.general_search",
+    "ostraka.checkers.model_search": "ostraka.checkers.search.model_search",
+    "ostraka.checkers.orders": "ostraka.checkers.search.orders",
+    "ostraka.checkers.values": "ostraka.checkers.formats.values",
+    "ostraka.checkers.witness": "ostraka.checkers.search.witness",
+    "ostraka.checkers.written_once": "ostraka.checkers.search.written_once",
     "ostraka.client.claims": "ostraka.client.locks",
     "ostraka.client.gateway": "ostraka.client.bft.gateway",
     "ostraka.client.hearing": "ostraka.client.bft.quorum_watches",
@@ -23,29 +32,29 @@ MODULES: Final = {
 _RETRY_PAUSES: Final = {"FIRST_PAUSE": "FIRST_RETRY_PAUSE", "LONGEST_PAUSE": "MAX_RETRY_PAUSE"}
 
 NAMES: Final[dict[str, dict[str, str]]] = {
-    "ostraka.checkers.cycles": {
+    "ostraka.checkers.search.cycles": {
         "Effort": "SearchBudget", "SearchBudget.ask": "check_deadline", "SearchBudget.left": "edges_left",
         "Graph.circle": "shortest_cycle",
         "Graph.nonadjacent": "nonadjacent_cycle", "Kind.LIKELY": "ASSUMED", "Kind.UNLIKELY": "REVERSED",
         "add_real_time": "add_real_time_order", "add_sessions": "add_session_order",
     },
     "ostraka.checkers.domain": {"ABOUT": "OPERATIONS"},
-    "ostraka.checkers.edn": {"MOST_NESTING": "MAX_NESTING"},
-    "ostraka.checkers.history": {"MOST_SHOWN": "ostraka.checkers.values.MAX_SHOWN_CHARACTERS"},
+    "ostraka.checkers.formats.edn": {"MOST_NESTING": "MAX_NESTING"},
+    "ostraka.checkers.history": {"MOST_SHOWN": "ostraka.checkers.formats.values.MAX_SHOWN_CHARACTERS"},
     "ostraka.checkers.isolation": {"BELOW": "DIRECTLY_IMPLIED", "in_order": "explain_order", "judge": "make_verdict"},
     "ostraka.checkers.linearizability": {
         "MOST_CONFIGURATIONS": "MAX_CONFIGURATIONS", "MOST_STEPS": "MAX_STEPS",
-        "YIELD_EVERY": "ostraka.checkers.model_search.YIELD_EVERY",
+        "YIELD_EVERY": "ostraka.checkers.search.model_search.YIELD_EVERY",
     },
     "ostraka.checkers.lists": {"MOST_STEPS": "MAX_EDGES"},
-    "ostraka.checkers.orders": {
+    "ostraka.checkers.search.orders": {
         "Forbidden": "ForbiddenCycles", "MOST_MOMENTS": "MAX_TIMESTAMPS", "MOST_PAIRS": "MAX_UNORDERED_PAIRS",
         "MOST_ROUNDS": "MAX_ROUNDS", "Moments": "TransactionOrder", "ORDER": "COMMIT_BEFORE_START",
         "Polygraph.only": "restricted_to", "Puzzle": "Polygraph", "Step": "ConditionalEdge",
         "TransactionOrder.conclude": "infer", "TransactionOrder.open_pairs": "unordered_pairs",
         "TransactionOrder.sorted": "sort_writers", "allows": "is_allowed", "circle_in": "find_forced_cycle",
         "culprits": "minimal_violation", "entangled_in": "nodes_in_possible_cycles",
-        "fewest": "ostraka.checkers.witness.minimize", "possible": "has_allowed_order",
+        "fewest": "ostraka.checkers.search.witness.minimize", "possible": "has_allowed_order",
     },
     "ostraka.checkers.sessions": {"MOST_OPERATIONS": "MAX_OPERATIONS"},
     "ostraka.client.asynchronous": {"witnesses": "create_quorum_calls"},
@@ -120,7 +129,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
 """Present module: its former names, each with its present name. `Class.name` is a method or an attribute."""
 
 PARAMETERS: Final[dict[str, dict[str, dict[str, str]]]] = {
-    "ostraka.checkers.cycles": {
+    "ostraka.checkers.search.cycles": {
         "Graph.shortest_cycle": {"effort": "budget"},
         "SearchBudget.__init__": {"left": "edges_left"},
         "add_real_time_order": {"counts": "included"},
@@ -128,7 +137,7 @@ PARAMETERS: Final[dict[str, dict[str, dict[str, str]]]] = {
     },
     "ostraka.checkers.history": {"from_json": {"data": "text"}},
     "ostraka.checkers.lists": {"check_list_append": {"most_steps": "max_edges"}},
-    "ostraka.checkers.orders": {"has_allowed_order": {"most_rounds": "max_rounds", "puzzle": "polygraph"}},
+    "ostraka.checkers.search.orders": {"has_allowed_order": {"most_rounds": "max_rounds", "puzzle": "polygraph"}},
     "ostraka.checkers.registers": {"check_registers": {"most_rounds": "max_rounds"}},
     "ostraka.client.threads": {"BlockingWrapper.__init__": {"twin": "wrapped"}},
     "ostraka.consensus.raft.messages": {"HardState": {"refilling": "recovering_log"}},

@@ -15,7 +15,7 @@ import ostraka
 from ostraka.backup.contents import open_backup
 from ostraka.backup.export import backup, read_state
 from ostraka.backup.new_directory import write_directory
-from ostraka.backup.survivors import Recovered, read_survivor
+from ostraka.backup.recovery.survivors import Recovered, read_survivor
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import (
     COMMAND_VERSION,

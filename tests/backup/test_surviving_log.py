@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from ostraka.backup.surviving_log import CONTINUE, continue_multipaxos, continue_raft, have_all_commits
+from ostraka.backup.recovery.surviving_log import CONTINUE, continue_multipaxos, continue_raft, have_all_commits
 from ostraka.consensus.engines import ENGINES
 from ostraka.consensus.multipaxos import messages as multipaxos
 from ostraka.consensus.raft import messages as raft

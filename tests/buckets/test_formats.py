@@ -8,8 +8,8 @@ from ostraka.buckets.messages import Beat, Row
 from ostraka.buckets.placement import partition_of, position_of, preference
 from ostraka.buckets.records import Rows
 from ostraka.buckets.requests import Session
-from ostraka.buckets.serving.retries import Remembered
 from ostraka.buckets.state.clocks import Knowledge
+from ostraka.buckets.state.request_ids import Remembered
 from ostraka.buckets.state.store import Numbers, row_key
 from ostraka.buckets.values import Cell
 from ostraka.model.buckets import RingMember

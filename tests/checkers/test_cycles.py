@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from ostraka.checkers.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
 from ostraka.checkers.history import Operation
+from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
 
 
 def all_cycles(graph: Graph, kinds: Kind) -> Iterator[list[Edge]]:

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ostraka.checkers import edn
-from ostraka.checkers.edn import EdnError, Keyword, Symbol, Tagged, read_all, write
+from ostraka.checkers.formats import edn
+from ostraka.checkers.formats.edn import EdnError, Keyword, Symbol, Tagged, read_all, write
 from ostraka.checkers.history import (
     Event,
     FrozenMap,

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
+from ostraka.checkers.formats.values import freeze, show
 from ostraka.checkers.history import Event, FrozenMap, HistoryError, Operation, Type, operations, parse, to_edn, to_json
-from ostraka.checkers.values import freeze, show
 
 EVENTS = [
     {"type": "invoke", "process": 0, "f": "write", "value": "é1", "time": 10, "index": 0},

@@ -367,7 +367,7 @@ def test_agrees_with_exhaustive_search_on_transactions_without_an_answer(
     many_values: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A third of the calls have no answer. Half of these took effect, and a few of the others did not."""
-    monkeypatch.setattr("ostraka.checkers.model_search.MAX_VALUES_WITH_OWN_BITS", many_values)
+    monkeypatch.setattr("ostraka.checkers.search.model_search.MAX_VALUES_WITH_OWN_BITS", many_values)
     dice = random.Random(f"transactions without an answer: {many_values}")
     verdicts = {True: 0, False: 0}
     for _ in range(300):

@@ -7,10 +7,10 @@ from collections import Counter
 
 import pytest
 
-from ostraka.checkers import orders
 from ostraka.checkers.history import Operation, Type
 from ostraka.checkers.isolation import Level
 from ostraka.checkers.registers import check_registers
+from ostraka.checkers.search import orders
 
 from .definitions import allowed_by_axioms, holds_by_definition, known_steps, possible_outcomes, required_order
 

@@ -14,8 +14,8 @@ In a file, an event is a line of JSON with the field names of Jepsen's histories
     {"index": 0, "time": 1200, "type": "invoke", "process": 3, "f": "write", "value": 7}
 
 Only the order of the lines counts; `time` and `index` are for people. Jepsen's own EDN histories
-(`ostraka.checkers.edn`) and its logs can be read, too. docs/checking.md has all variants. Values are immutable, and
-equal if they are equal in JSON or EDN (`ostraka.checkers.values`).
+(`formats.edn`) and its logs can be read, too. docs/checking.md has all variants. Values are immutable, and
+equal if they are equal in JSON or EDN (`ostraka.checkers.formats.values`).
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.checkers import documents, edn
-from ostraka.checkers.values import Boolean, FrozenMap, Value, brief, freeze, show
+from ostraka.checkers.formats import documents, edn
+from ostraka.checkers.formats.values import Boolean, FrozenMap, Value, brief, freeze, show
 
 __all__ = [
     "Event",

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.checkers.cycles import Edge
 from ostraka.checkers.history import Keyed, Operation, Type, Value, brief
 from ostraka.checkers.linearization import Explanation
+from ostraka.checkers.search.cycles import Edge
 from ostraka.pages import base_style
 
 MAX_TEXT: Final = 120  # Maximum number of characters of a call or a state.

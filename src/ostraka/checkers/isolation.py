@@ -17,8 +17,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.checkers.cycles import Edge, Kind
 from ostraka.checkers.history import Operation, Process, Type, Value, show
+from ostraka.checkers.search.cycles import Edge, Kind
 
 
 class Level(StrEnum):

@@ -22,12 +22,12 @@ from typing import Final
 
 import msgspec
 
-from ostraka.checkers.general_search import GeneralSearch, is_known
 from ostraka.checkers.history import Operation, Type, Value, ends, show
-from ostraka.checkers.model_search import ModelSearch, model_search
 from ostraka.checkers.models import Impossible, Model, Register
-from ostraka.checkers.witness import minimize
-from ostraka.checkers.written_once import HOLDS, judge_written_once
+from ostraka.checkers.search.general_search import GeneralSearch, is_known
+from ostraka.checkers.search.model_search import ModelSearch, model_search
+from ostraka.checkers.search.witness import minimize
+from ostraka.checkers.search.written_once import HOLDS, judge_written_once
 
 FIRST_BUDGET: Final = 50_000  # Search steps for each object in the first round. Each further round doubles them.
 MAX_STEPS: Final = 50_000_000  # Maximum number of search steps for all objects together.

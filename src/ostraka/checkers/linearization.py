@@ -13,12 +13,12 @@ from typing import Final
 
 import msgspec
 
-from ostraka.checkers.general_search import GeneralSearch
 from ostraka.checkers.history import Operation, Type, Value, ends
-from ostraka.checkers.model_search import model_search
 from ostraka.checkers.models import Independent, Model
-from ostraka.checkers.witness import OutOfTime
-from ostraka.checkers.written_once import HOLDS, judge_written_once
+from ostraka.checkers.search.general_search import GeneralSearch
+from ostraka.checkers.search.model_search import model_search
+from ostraka.checkers.search.witness import OutOfTime
+from ostraka.checkers.search.written_once import HOLDS, judge_written_once
 
 
 class Step(msgspec.Struct, frozen=True):

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final
 
-from ostraka.checkers.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
 from ostraka.checkers.history import Operation, Type, Value, ends, show
 from ostraka.checkers.isolation import (
     Anomaly,
@@ -28,7 +27,8 @@ from ostraka.checkers.isolation import (
     micro_operations,
     name,
 )
-from ostraka.checkers.orders import (
+from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
+from ostraka.checkers.search.orders import (
     ConditionalEdge,
     ForbiddenCycles,
     Polygraph,
@@ -37,7 +37,7 @@ from ostraka.checkers.orders import (
     is_allowed,
     minimal_violation,
 )
-from ostraka.checkers.witness import OutOfTime
+from ostraka.checkers.search.witness import OutOfTime
 
 MAX_EDGES: Final = 100_000_000
 """Maximum number of edges that all searches for cycles in the dependency graph may visit together."""

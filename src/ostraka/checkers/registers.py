@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.checkers.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
 from ostraka.checkers.history import Operation, Type, Value, ends, show
 from ostraka.checkers.isolation import (
     Anomaly,
@@ -30,7 +29,8 @@ from ostraka.checkers.isolation import (
     micro_operations,
     name,
 )
-from ostraka.checkers.orders import (
+from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
+from ostraka.checkers.search.orders import (
     MAX_ROUNDS,
     ConditionalEdge,
     ForbiddenCycles,
@@ -40,7 +40,7 @@ from ostraka.checkers.orders import (
     has_allowed_order,
     nodes_in_possible_cycles,
 )
-from ostraka.checkers.witness import OutOfTime, minimize
+from ostraka.checkers.search.witness import OutOfTime, minimize
 
 _FORBIDDEN: Final[dict[Level, frozenset[str]]] = {
     Level.READ_COMMITTED: frozenset({"unwritten-value", "future-read", "G1a", "G1b", "internal", "read-committed"}),

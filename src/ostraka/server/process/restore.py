@@ -13,8 +13,8 @@ import msgspec
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.etcd_directory import RestoredMember
 from ostraka.backup.new_directory import FIRST_INDEX, write_directory
+from ostraka.backup.recovery.survivors import Recovered
 from ostraka.backup.restore import Restored, fill
-from ostraka.backup.survivors import Recovered
 from ostraka.model.machine import Table
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.backup.bucket_file import SUFFIX
-from ostraka.backup.surviving_bucket import SurvivingBuckets
-from ostraka.backup.surviving_keyspace import SurvivingKeyspace
-from ostraka.backup.survivors import Recovered, Survivor, read_survivor
+from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
+from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
+from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
 from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.checkers import domain, linearizability, lists, orders, registers, sessions, staleness
+from ostraka.checkers import domain, linearizability, lists, registers, sessions, staleness
 from ostraka.checkers.history import (
     Keyed,
     Operation,
@@ -33,6 +33,7 @@ from ostraka.checkers.html_report import Section, page
 from ostraka.checkers.isolation import Anomaly, Level, Verdict, implied
 from ostraka.checkers.linearization import Explanation, explain
 from ostraka.checkers.models import MODELS, CasRegister, Independent, Model, Register, Together, by_key
+from ostraka.checkers.search import orders
 from ostraka.checkers.sessions import Guarantee
 from ostraka.cli.serve.settings import duration_argument
 from ostraka.model.durations import upper_bound

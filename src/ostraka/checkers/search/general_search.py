@@ -12,8 +12,8 @@ from operator import attrgetter
 from typing import Final
 
 from ostraka.checkers.history import Operation, Value, show
-from ostraka.checkers.model_search import YIELD_EVERY
 from ostraka.checkers.models import Impossible, Independent, Model, Register
+from ostraka.checkers.search.model_search import YIELD_EVERY
 
 # An operation is a read if it never changes the state, and a write if it always replaces the state. Others have kind 0.
 _READ, _WRITE = 2, 1

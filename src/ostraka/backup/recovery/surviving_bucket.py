@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
-from ostraka.backup.survivors import Survivor
+from ostraka.backup.recovery.survivors import Survivor
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor

@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ostraka.backup.new_directory import require_finished
+from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restore import PartialCommits, raise_revision
-from ostraka.backup.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
 from ostraka.database.alarms import Alarms

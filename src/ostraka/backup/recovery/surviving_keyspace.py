@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from ostraka.backup.export import with_digest
 from ostraka.backup.export_keyspace import KeyspaceState
-from ostraka.backup.surviving_log import CONTINUE
-from ostraka.backup.survivors import Survivor
+from ostraka.backup.recovery.surviving_log import CONTINUE
+from ostraka.backup.recovery.survivors import Survivor
 from ostraka.database.commands import Keyspace
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Machine, Table

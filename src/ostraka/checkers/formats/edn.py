@@ -16,9 +16,9 @@ from fractions import Fraction
 from math import isfinite
 from typing import Any, Final, NamedTuple
 
-from ostraka.checkers.values import FALSE, TRUE, Boolean, Double
-from ostraka.checkers.values import Keyword as Keyword
-from ostraka.checkers.values import Symbol as Symbol
+from ostraka.checkers.formats.values import FALSE, TRUE, Boolean, Double
+from ostraka.checkers.formats.values import Keyword as Keyword
+from ostraka.checkers.formats.values import Symbol as Symbol
 
 
 class Tagged(NamedTuple):

@@ -16,9 +16,9 @@ from heapq import heappop, heappush
 from itertools import combinations, pairwise
 from typing import Final, NamedTuple
 
-from ostraka.checkers.cycles import Edge, Graph, Kind, SearchBudget
 from ostraka.checkers.history import Value
-from ostraka.checkers.witness import OutOfTime, minimize
+from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget
+from ostraka.checkers.search.witness import OutOfTime, minimize
 
 try:
     from pysat.solvers import Solver

@@ -1,0 +1,1 @@
+"""Readers for files with histories, and the immutable values that they produce."""

@@ -1,0 +1,1 @@
+"""The searches behind the checkers: for linearizations, cycles, orders of writes, and small witnesses."""

@@ -4,6 +4,7 @@ The default pool of `google.protobuf` allows each name only once in a process. S
 client generated from etcd's files would fail. A private pool avoids this, and needs no generated code.
 
 The parser supports the part of proto3 that etcd uses: package, import, message, enum, oneof, repeated, service.
+A descriptor set would need protoc for each installation from source, and again after each change of a `.proto` file.
 """
 
 from __future__ import annotations

@@ -157,7 +157,7 @@ def test_a_view_of_other_members_is_not_ours() -> None:
     assert not founded(view_change(1, 3), 3, later) and not founded(prepare(A, 3), 3, later)
 
 
-def test_two_different_statements_convict_whoever_signed_them() -> None:
+def test_two_different_statements_convict_their_signer() -> None:
     one, other = (digest_of(each) for each in (A, B))
     both = [(digest, signed(1, Kind.PREPARE, 0, 1, digest)) for digest in (one, other)]
     proof = prove(Equivocation(Kind.PREPARE, 0, 1, both[0], both[1]))

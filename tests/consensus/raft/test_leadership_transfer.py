@@ -174,7 +174,7 @@ def test_the_same_leader_is_asked_again_when_it_was_abandoned() -> None:
     assert lone.said(Forward).number == 2
 
 
-def test_a_forgotten_leader_protects_nobody() -> None:
+def test_a_forgotten_leader_prevents_no_vote() -> None:
     lone = Lone().follow(1, commit=1)
     deadline = lone.replica.deadline
     lone.do(ForgetLeader())

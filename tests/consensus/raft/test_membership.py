@@ -386,7 +386,7 @@ def test_a_follower_asks_the_leader() -> None:
     assert lone.all(Done) == [Done((7,))] and lone.all(Rejected) == [Rejected((8,), Why.CHANGING, 2)]
 
 
-def test_the_leader_answers_whoever_asked() -> None:
+def test_the_leader_answers_the_member_that_asked() -> None:
     lone = Lone().lead()
     lone.receive(2, ForwardChange(1, 5, 1, Members((1, 2)), None), ForwardChange(1, 5, 1, Members((1,)), None))
     lone.receive(3, ForwardChange(1, 5, 1, Members((1,)), None))

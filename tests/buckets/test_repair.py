@@ -14,6 +14,7 @@ from ostraka.buckets.operations import Assign, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get, Scan, Scanned, Session
 from ostraka.buckets.serving.catching_up import MAX_PARTITIONS
+from ostraka.buckets.state import kept_hints
 from ostraka.buckets.state.recent_writes import RecentWrites
 from ostraka.buckets.state.store import row_key
 from ostraka.buckets.values import Cell
@@ -117,7 +118,8 @@ def test_each_missed_write_is_sent_once_after_a_partition(noticed):
 
 def test_an_interrupted_delivery_of_missed_writes_continues(monkeypatch):
     """Otherwise, an owner whose link often breaks would get the same writes again and again."""
-    monkeypatch.setattr(hints, "_BATCH_ROWS", 10)
+    for module in (hints, kept_hints):
+        monkeypatch.setattr(module, "BATCH_ROWS", 10)
     cluster = ready(2, bucket(REGISTER, 1, 1, 1, replicas=2))
     cluster.divide([1], [2])
     for number in range(100):

@@ -10,10 +10,11 @@ from ostraka.backup.contents import open_backup
 from ostraka.backup.export import backup, read_state
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import Compact, DeleteRange, Put
-from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
+from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows.indexed import INDEX_SETTINGS
+from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import Descriptor
-from ostraka.storage.indexed import INDEX_SETTINGS
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.test_recover import NEWEST, values, write
@@ -31,7 +32,7 @@ def with_outdated_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     write(directory, LocalDatabase(DictTable()))
     store = rocks_store.RocksStore(directory / TABLE_DIRECTORY, lambda callback: None)
     store.use_newest_format()
-    database = LocalDatabase(store.table(prefix, 1 << 20, COPIES, find_copy, SUMMARIES))
+    database = LocalDatabase(MvccTable(store, prefix, 1 << 20))
     puts = [Put(key, value) for value in (b"1", b"2") for key in (b"again", b"changed", b"gone")]
     for command in (*puts, DeleteRange(b"again"), DeleteRange(b"gone"), Put(b"again", b"3"), Compact(8)):
         database.do(command)

@@ -32,7 +32,8 @@ from ostraka.database.commands import (
     RoleAdd,
     UserAdd,
 )
-from ostraka.database.mvcc import COPIES, decode_pair, find_copy
+from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows.table import MvccTable
 from ostraka.database.users import ReadAuth
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
@@ -177,7 +178,7 @@ def with_deferred_rows(tmp_path: Path) -> Path:
     write(directory, LocalDatabase(DictTable()))
     store, prefix = RocksStore(directory / TABLE_DIRECTORY, lambda callback: None), Descriptor().prefix(DEFAULT_GROUP)
     store.use_newest_format()
-    database = LocalDatabase(store.table(prefix, 1 << 20, COPIES, find_copy))
+    database = LocalDatabase(MvccTable(store, prefix, 1 << 20))
     puts = [Put(key, value) for value in (b"1", b"2") for key in (b"again", b"changed", b"gone")]
     for command in (*puts, DeleteRange(b"again"), DeleteRange(b"gone"), Put(b"again", b"3"), Compact(8)):
         database.do(command)

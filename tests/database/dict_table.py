@@ -15,11 +15,9 @@ class DictTable:
     def put(self, key: bytes, value: bytes) -> None:
         self.rows[key] = value
 
-    append = put
-
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self.put(copy, value)
-        self.append(key, value)
+        self.put(key, value)
 
     def delete(self, key: bytes) -> None:
         self.rows.pop(key, None)

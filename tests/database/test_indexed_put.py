@@ -9,6 +9,7 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages, lease, mvcc
+from ostraka.database.rows.table import MvccTable
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -19,7 +20,7 @@ class CheckedTable:
 
     def __init__(self) -> None:
         store = MemoryStore(lambda callback: None, 0)
-        self.table = store.table(b"group-1/gen0/", 0, mvcc.COPIES, mvcc.find_copy, mvcc.SUMMARIES)
+        self.table = MvccTable(store, b"group-1/gen0/", 0)
         self.summaries = 0
 
     def __getattr__(self, name: str) -> Any:

@@ -6,11 +6,11 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows import deferred
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
-from ostraka.storage import deferred
-from ostraka.storage.deferred import FIRST_ORIGINAL
 
 from .small_cluster import Cluster, Node
 

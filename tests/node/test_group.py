@@ -476,7 +476,7 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
         follower.does(effects.FetchSnapshot(meta, (1,)))
         deliver(follower, source)
         assert follower.group.snapshots._pull is not None
-        follower.group.snapshots._pull.table._write = broken  # type: ignore[misc]
+        follower.group.snapshots._pull.table._write_pending = broken  # type: ignore[misc]
         data = wire.encode(frames(source, wire.Chunk)[0])
     scene.host.links.received(1, data)
     assert scene.failures == [scene.host.failed] and scene.host.failed is not None

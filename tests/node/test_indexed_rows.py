@@ -7,13 +7,12 @@ from random import Random
 import pytest
 
 from ostraka.database import commands as c
+from ostraka.database.rows import indexed
+from ostraka.database.rows.indexed import INDEX_SETTINGS
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node import group
-from ostraka.storage import indexed
-from ostraka.storage.indexed import INDEX_SETTINGS
-from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.storage.table.table import UNLIMITED
+from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 

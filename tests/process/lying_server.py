@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 
 from ostraka.cli.__main__ import main
+from ostraka.database.rows import deferred
 from ostraka.model.ids import MILLISECOND
 from ostraka.node import host
 from ostraka.server.process import server
 from ostraka.server.process.config import ServerConfig
-from ostraka.storage import deferred
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.rocks_store import RocksStore

@@ -26,7 +26,7 @@ def falsify(node: MemberProcess, old: bytes, new: bytes) -> None:
     store = RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)
     changed = {key: value.replace(old, new) for key, value in store.items(b"\0", b"\xff", False) if old in value}
     assert changed, "the value is in the table"
-    store.write(changed, {})
+    store.write(changed)
     store.close()
 
 

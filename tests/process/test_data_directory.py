@@ -155,7 +155,7 @@ def newer_table(data: Path) -> Path:
     path = data / "table"
     store = RocksStore(path, lambda callback: None)
     assert store.read(_FORMAT_KEY) is not None
-    store.write({_FORMAT_KEY: b"99"}, {})
+    store.write({_FORMAT_KEY: b"99"})
     store.close()
     return path
 

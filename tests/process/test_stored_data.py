@@ -14,12 +14,14 @@ import pytest
 import ostraka
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.database.mvcc import COPIES, SUMMARIES, decode_pair, find_copy
+from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows.indexed import INDEX_SETTINGS
+from ostraka.database.rows.table import MvccTable
 from ostraka.harness.cluster import Cluster
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import Descriptor
-from ostraka.storage.deferred import FIRST_ORIGINAL
-from ostraka.storage.indexed import INDEX_LOG, INDEX_SETTINGS
+from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import FORMAT, NEWEST_FORMAT, RocksStore
@@ -132,7 +134,7 @@ def test_the_stored_table_of_format_7_has_an_index_and_an_outdated_copy(tmp_path
     """The log does not repeat the key's last change, so a member must find it with the index."""
     with open_table("76601742", tmp_path / "table") as store:
         prefix = Descriptor().prefix(DEFAULT_GROUP)
-        table, indexed = store.table(prefix), store.table(prefix, COPIES, find_copy, SUMMARIES)
+        table, indexed = store.table(prefix), MvccTable(store, prefix)
         assert table.get(INDEX_SETTINGS) is not None and table.get(FIRST_ORIGINAL) is None
         first_record, _ = next(table.scan(INDEX_LOG, successor(INDEX_LOG)))
         assert first_record > INDEX_LOG + bytes(8), "the oldest records are deleted, so a start needs the pages"

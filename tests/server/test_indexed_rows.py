@@ -9,12 +9,12 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database import commands as c
+from ostraka.database.rows import indexed
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
 from ostraka.server.services.watch.service import PATH as WATCH
-from ostraka.storage import indexed
 from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.server import ServerConnection
 from tests.node.test_deferred_rows import KEYS, NEW, OLD, stored, values

@@ -97,7 +97,7 @@ def test_keys_are_counted_while_they_change(monkeypatch):
         else:
             world.decided(DELETE, etcd.DeleteRangeRequest(key=key))
             keys.discard(key)
-        world.group.table.commit_all()
+        world.group.table.commit()
         if step == 100:
             for installed in world.group.on_installed:
                 installed()

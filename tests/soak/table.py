@@ -25,11 +25,12 @@ from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 
+from ostraka.database.rows import deferred
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.node.snapshots.state_location import DESCRIPTORS, Descriptor
-from ostraka.storage import deferred
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import Table
+from tests.database.change_rows import change_row, original_of
 
 GROUPS = 0, 7
 KEYS = 20
@@ -42,35 +43,29 @@ PROCESSES_PER_TABLE = 6  # Few, so that many of them are killed near the change 
 
 def row(number: int) -> bytes:
     """The row that a change writes. Some are so large that their copies are stored as references."""
-    return b"%d " % number * (5000 if number % 50 == 0 else 20)
+    value = b"%d " % number * (5000 if number % 50 == 0 else 20)
+    return change_row(b"c%d" % (number % KEYS), number, value if number % DELETION_INTERVAL else None)[1]
 
 
-def find_copy(original: bytes) -> tuple[bytes, bool]:
-    """The key that a row of the history has changed, and False if it has deleted that key."""
-    number = int(original.partition(b" ")[0])
-    return b"c%d" % (number % KEYS), number % DELETION_INTERVAL != 0
-
-
-def change(table: Table, number: int) -> None:
+def change(table: MvccTable, number: int) -> None:
     """Write the change with this number, and remove an old one from the history."""
-    value = row(number)
-    key, exists = find_copy(value)
+    key = b"c%d" % (number % KEYS)
     table.get(key)  # Only a cached copy is deferred.
-    if exists:
-        table.append_with_copy(b"h%09d" % number, key, value)
+    if number % DELETION_INTERVAL:
+        table.append_with_copy(original_of(number), key, row(number))
     else:
         table.delete(key)
-        table.append(b"h%09d" % number, value)
+        table.put(original_of(number), row(number))
     table.put(b"zlast", b"%d" % number)
-    table.delete(b"h%09d" % (number - HISTORY))
+    table.delete(original_of(max(0, number - HISTORY)))
     table.commit()
 
 
-def last_change(table: Table) -> int:
+def last_change(table: MvccTable) -> int:
     """The number of the last change. Raises AssertionError unless the table shows all changes until then."""
     last = int(table.get(b"zlast") or 0)
     numbers = range(1, last + 1)
-    expected = {b"h%09d" % number: row(number) for number in numbers[-HISTORY:]}
+    expected = {original_of(number): row(number) for number in numbers[-HISTORY:]}
     expected |= {b"c%d" % (number % KEYS): row(number) for number in numbers[-KEYS:] if number % DELETION_INTERVAL}
     found = {key: value for key, value in table.scan(b"", None) if key not in (b"zlast", deferred.FIRST_ORIGINAL)}
     assert found.keys() == expected.keys(), f"change {last}: {sorted(found.keys() ^ expected.keys())[:5]} differ"
@@ -78,11 +73,11 @@ def last_change(table: Table) -> int:
     return last
 
 
-def open_group(store: RocksStore, group: int, generation: int) -> Table:
-    return store.table(Descriptor(generation).prefix(group), CACHE_BYTES, (b"c", b"h"), find_copy)
+def open_group(store: RocksStore, group: int, generation: int) -> MvccTable:
+    return MvccTable(store, Descriptor(generation).prefix(group), CACHE_BYTES)
 
 
-def move(store: RocksStore, group: int, table: Table) -> Table:
+def move(store: RocksStore, group: int, table: MvccTable) -> MvccTable:
     """Move a group's rows to its next generation. Returns the new table."""
     descriptors = store.table(DESCRIPTORS)
     generation = int(descriptors.get(b"%d" % group) or 0)
@@ -145,7 +140,7 @@ def work(path: Path, chance: random.Random, flushed: mmap.mmap) -> None:
                 case 9 | 10 | 11 | 12 if sys.platform == "linux":
                     break_file(path, chance)
                 case 13 | 14 | 15 | 16:
-                    chance.choice(tables).begin_writing_deferred()
+                    chance.choice(tables).prepare_flush()
                 case choice if choice < 54:
                     store.flush(lambda failure, number=number: failure or record(flushed, number))  # type: ignore[misc]
             while not loop.empty():

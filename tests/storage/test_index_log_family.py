@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import StorageError
-from ostraka.storage.indexed import INDEX_LOG, encode_settings
+from ostraka.storage.index.key_index import INDEX_LOG, encode_settings
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import RocksStore
-from tests.storage.test_deferred import KEYS, find_copy
-from tests.storage.test_indexed import MISSES, SUMMARIES, IndexedHistory, visible_rows
+from tests.database.test_deferred import KEYS
+from tests.database.test_indexed import MISSES, IndexedHistory, visible_rows
 from tests.storage.test_table import LOOPS, P, flush
-from tests.storage.test_table_model import COPIES
 from tests.storage.test_table_on_disk import LINUX
 
 LOG = P + INDEX_LOG
@@ -55,7 +55,7 @@ def check_files(history: IndexedHistory) -> None:
     """Flush, and check the rows that a read-only store finds."""
     flush(history.store)
     with closing(ReadOnlyStore(history.path)) as reader:
-        assert visible_rows(reader.table(P, COPIES, find_copy, SUMMARIES)) == history.rows
+        assert visible_rows(MvccTable(reader, P)) == history.rows
 
 
 def split_log(history: IndexedHistory) -> None:
@@ -123,7 +123,7 @@ def test_reads_find_the_log_in_both_families(history: IndexedHistory) -> None:
 def test_a_drop_deletes_the_log_in_both_families(history: IndexedHistory) -> None:
     split_log(history)
     other = {OTHER_TABLE + INDEX_LOG + bytes(8): b"record"}
-    history.store.write(dict(other), {})
+    history.store.write(dict(other))
     history.store.drop(P)
     for _ in range(2):
         assert families_with_log(history) == set()
@@ -170,7 +170,7 @@ def test_a_crash_keeps_the_last_flush_of_all_families(history: IndexedHistory, t
     history.change([b"c1", b"c2"], b"lost")
     shutil.copytree(history.path, tmp_path / "crashed")
     with closing(RocksStore(tmp_path / "crashed", lambda callback: None)) as store:
-        assert visible_rows(store.table(P, 0, COPIES, find_copy, SUMMARIES)) == flushed
+        assert visible_rows(MvccTable(store, P, 0)) == flushed
 
 
 @LINUX
@@ -180,9 +180,9 @@ def test_a_failed_flush_writes_no_family(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, lambda callback: None)
     store.use_newest_format()
     store._flusher.submit(lambda: None).result()
-    store.write(dict.fromkeys(keys, b"first"), {})
+    store.write(dict.fromkeys(keys, b"first"))
     store._flush_db()
-    store.write(dict.fromkeys(keys, b"second"), {})
+    store.write(dict.fromkeys(keys, b"second"))
     full = tmp_path / f"{int(max(tmp_path.glob('*.sst')).stem) + 3:06}.sst"
     full.symlink_to("/dev/full")
     for end in (store._flush_db, store.close):

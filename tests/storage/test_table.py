@@ -15,10 +15,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ostraka.database.digest import scan_in_slices
+from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption, OstrakaError, StorageError
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.table import Store, Table
+from ostraka.storage.table.table import MAX_PENDING_BYTES, MAX_PENDING_ROWS, Store, Table
+from tests.database.change_rows import change_row, original_of
 from tests.database.test_results import MB, at_most
 
 P = b"group-1/gen0/"  # As long as the prefix of a group.
@@ -128,7 +131,7 @@ def test_the_cache_is_limited(store: Store) -> None:
         table.get(b"%d" % number)
     table.put(b"999", b"x" * 1000)
     table.commit()
-    kept = len(table._hot) + len(table._warm)
+    kept = len(table._cache._hot) + len(table._cache._warm)
     assert 40 < kept < 100 and table.get(b"0") == b"x" * 1000
 
 
@@ -142,27 +145,21 @@ def test_an_empty_value_is_not_a_missing_one(store: Store) -> None:
     assert list(table.scan(b"", None)) == [(b"k", b"")]
 
 
-def test_an_appended_row_is_like_one_that_was_put(store: Store) -> None:
-    table = store.table(P, 1000)
-    table.append(b"k2", b"2")
-    table.append(b"k3", b"3")
-    assert table.get(b"k2") == b"2"
-    table.delete(b"k2")
+@pytest.mark.parametrize(("rows", "size"), [(MAX_PENDING_ROWS + 1, 0), (4, MAX_PENDING_BYTES // 4)])
+def test_a_table_is_full_with_many_pending_rows_or_bytes(store: Store, rows: int, size: int) -> None:
+    table = store.table(P)
+    for number in range(rows):
+        assert not table.is_full()
+        table.put(b"%d" % number, bytes(size))
+    assert table.is_full()
     table.commit()
-    assert (table.get(b"k2"), table.get(b"k3")) == (None, b"3")
-    table.append(b"k4", b"4")
-    table.put(b"k1", b"1")
-    rows = [(b"k1", b"1"), (b"k3", b"3"), (b"k4", b"4")]
-    assert list(table.scan(b"", None)) == rows
-    table.append(b"k5", b"5")
-    table.commit()
-    assert list(store.table(P).scan(b"", None)) == [*rows, (b"k5", b"5")]
+    assert not table.is_full()
 
 
 def test_peek_sees_all_writes(store: Store) -> None:
     table = store.table(P, 1000)
     assert table.peek(b"k") is None
-    table.append(b"k", b"1")
+    table.put(b"k", b"1")
     assert (table.peek(b"k"), table.get(b"k")) == (b"1", b"1")
     table.commit()
     table.put(b"k", b"2")
@@ -340,7 +337,7 @@ def test_rows_that_are_flushed_with_a_drop_count_towards_the_size(store: Store) 
     for prefix in (P, new):
         flush(store)
         table = store.table(prefix)
-        table.append(b"h1", os.urandom(10_000))
+        table.put(b"h1", os.urandom(10_000))
         table.commit()
     store.drop(P)
     flush(store)
@@ -464,13 +461,13 @@ def test_a_large_copy_is_stored_as_a_reference(tmp_path: Path) -> None:
     loop: Loop = SimpleQueue()
     store = RocksStore(tmp_path, loop.put)
     LOOPS[store] = loop
-    table = store.table(P, copies=(b"c", b"h"))
+    table = MvccTable(store, P, is_plain=True)
     rows = {}
 
     def change(number: int) -> None:
-        rows[b"ckey"] = rows[b"h%d" % number] = row = os.urandom(100_000)
-        table.put(b"ckey", row)
-        table.append(b"h%d" % number, row)
+        original, row = change_row(b"ckey", number, os.urandom(100_000))
+        rows[b"ckey"] = rows[original] = row
+        table.append_with_copy(original, b"ckey", row)
         table.commit()
 
     change(1)
@@ -480,22 +477,22 @@ def test_a_large_copy_is_stored_as_a_reference(tmp_path: Path) -> None:
     change(2)
     pin = store.pin(P)
     change(3)
-    table.delete(b"h2")
+    table.delete(original_of(2))
     table.commit()
     flush(store)
     new = set(tmp_path.glob("*.sst")) - earlier
     assert 100_000 < sum(path.stat().st_size for path in new) < 250_000, "two changes, without copies"
-    assert [size for _, size in ((key, len(row)) for key, row in pin.scan(b"", None))] == [100_000] * 3
+    assert [len(decode_pair(row).value) for _, row in pin.scan(b"", None)] == [100_000] * 3
     pin.release()
     store.close()
-    del rows[b"h2"]
+    del rows[original_of(2)]
     again = RocksStore(tmp_path, loop.put)
     found = again.table(P)
     assert found.get(b"ckey") == rows[b"ckey"]
     assert dict(found.scan(b"", None)) == dict(found.scan(b"", None, reverse=True)) == rows
     assert dict(again.pin(P).scan(b"", None)) == rows
-    again.write({P + b"h3": None}, {})
-    with pytest.raises(Corruption, match="h3' is missing"):
+    again.write({P + original_of(3): None})
+    with pytest.raises(Corruption, match="is missing, though"):
         found.get(b"ckey")
     again.close()
 
@@ -503,14 +500,13 @@ def test_a_large_copy_is_stored_as_a_reference(tmp_path: Path) -> None:
 def test_a_scan_finds_large_rows_that_were_deleted_after_its_call(tmp_path: Path) -> None:
     store = RocksStore(tmp_path, SimpleQueue[Callable[[], None]]().put)
     store.use_newest_format()
-    table = store.table(P, copies=(b"c", b"h"))
-    row = os.urandom(20_000)
-    table.put(b"ckey", row)
-    table.append(b"h1", row)
+    table = MvccTable(store, P, is_plain=True)
+    original, row = change_row(b"ckey", 1, os.urandom(20_000))
+    table.append_with_copy(original, b"ckey", row)
     table.commit()
     rows, backwards = table.scan(b"c", b"d"), table.scan(b"c", b"d", reverse=True)
     table.put(b"ckey", b"new")
-    table.delete(b"h1")
+    table.delete(original)
     table.commit()
     assert list(rows) == list(backwards) == [(b"ckey", row)]
     store.drop(P)

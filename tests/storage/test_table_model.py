@@ -10,18 +10,19 @@ from queue import SimpleQueue
 
 import pytest
 
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows.table import MvccTable
 from ostraka.node.snapshots.state_location import Descriptor
-from ostraka.storage.deferred import FIRST_ORIGINAL
 from ostraka.storage.table.backing import Pinned
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Store, Table
+from tests.database.change_rows import change_row, present_key
 from tests.storage.test_table import LOOPS, Loop, compact, flush
 
 Rows = dict[bytes, bytes]
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "200")) // 20
 STEPS = 250
 PREFIXES = [Descriptor(0).prefix(0), Descriptor(1).prefix(0), Descriptor(0).prefix(1), b"d"]
-COPIES = (b"c", b"h")
 EDGES = [b"", b"\0", b"a", b"c", b"d", b"g", b"g\xff", b"h", b"h\0", b"hh", b"h\xff", b"i", b"i\0", b"z", b"\xff"]
 """Keys and ends of scans around the rows of the history, whose keys begin with `h`."""
 
@@ -49,7 +50,10 @@ class Compared:
         return RocksStore(self.path, loop.put, memtable=self.chance.choice([64 << 10, 64 << 20]))
 
     def table(self, prefix: bytes) -> Table:
-        return self.store.table(prefix, self.chance.choice([0, 5000]), None if prefix == b"d" else COPIES)
+        cache_size = self.chance.choice([0, 5000])
+        return (
+            self.store.table(prefix, cache_size) if prefix == b"d" else MvccTable(self.store, prefix, cache_size, True)
+        )
 
     def commit(self, prefix: bytes) -> None:
         self.tables[prefix].commit()
@@ -74,19 +78,19 @@ class Compared:
     def change(self, prefix: bytes) -> None:
         """Store a row, and a copy of it in the history."""
         self.revision += 1
-        key, row = b"c" + self.chance.choice([b"", b"1", b"2"]), self.value()
-        original = b"h\x01%08d" % self.revision + key
+        key = b"c" + self.chance.choice([b"", b"1", b"2"])
+        original, row = change_row(key, 1 << 56 | self.revision, self.value())
         self.tables[prefix].put(key, row)
-        self.tables[prefix].append(original, row)
+        self.tables[prefix].put(original, row)
         self.rows[prefix] |= {key: row, original: row}
 
     def forget(self, prefix: bytes) -> None:
         """Delete rows of the history that have no copy."""
         rows = self.rows[prefix]
         originals = sorted(key for key in rows if key.startswith(b"h\x01"))
-        last = {key[10:]: key for key in originals}
+        last = {present_key(rows[key]): key for key in originals}
         for key in originals:
-            if last[key[10:]] != key or key[10:] not in rows:
+            if last[present := present_key(rows[key])] != key or present not in rows:
                 self.tables[prefix].delete(key)
                 del rows[key]
 

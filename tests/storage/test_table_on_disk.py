@@ -74,7 +74,7 @@ def test_a_table_is_replaced_if_the_end_of_its_older_history_is_damaged(tmp_path
     store, last = RocksStore(path, lambda callback: None), os.urandom(1000)
     table = store.table(P)
     for number in range(100):
-        table.append(b"h%03d" % number, last if number == 99 else os.urandom(1000))
+        table.put(b"h%03d" % number, last if number == 99 else os.urandom(1000))
     table.commit()
     store._flush_db()
     store.use_newest_format()
@@ -340,7 +340,7 @@ def with_room_for_one_file(path: Path) -> RocksStore:
     store._flusher.submit(lambda: None).result()  # The change of the format begins a flush.
     table = store.table(P)
     for number in (1, 2):
-        table.append(b"h%d" % number, b"row")
+        table.put(b"h%d" % number, b"row")
         table.put(b"c", b"%d" % number)
         table.commit()
         if number == 1:
@@ -481,7 +481,7 @@ def test_a_flush_waits_for_its_rows_while_another_one_is_running(tmp_path: Path)
             table.commit()
             other.start()
             time.sleep(0.0003)
-        table.append(b"h%d" % number, os.urandom(300_000))
+        table.put(b"h%d" % number, os.urandom(300_000))
         table.commit()
         store._flush_db()
         assert store._families.history.property_int_value("rocksdb.num-immutable-mem-table") == 0, "rows are in memory"
@@ -508,7 +508,7 @@ def test_a_reader_sees_a_history_that_begins_while_it_opens_the_table(
     store = RocksStore(tmp_path, lambda callback: None)
     store.use_newest_format()
     table = store.table(P)
-    table.append(b"h1", b"row")
+    table.put(b"h1", b"row")
     table.commit()
     store._flush_db()
     monkeypatch.setattr(rocksdict, "Rdict", Delayed)
@@ -535,7 +535,7 @@ def test_the_backlog_includes_the_history_only_after_deletions(tmp_path: Path) -
         assert store.backlog() < 500_000
         if number == 2:
             table.delete(b"h0")
-        table.append(b"h%d" % number, os.urandom(500_000))
+        table.put(b"h%d" % number, os.urandom(500_000))
         table.commit()
         store._flush_db()
     assert store.backlog() > 1_500_000
@@ -557,7 +557,7 @@ def test_the_files_of_the_history_are_not_rewritten(tmp_path: Path) -> None:
         return {file["name"]: file["level"] for file in files if file["start_key"].startswith(P + b"h")}
 
     for number in range(20):
-        table.append(b"h%02d" % number, os.urandom(1000))
+        table.put(b"h%02d" % number, os.urandom(1000))
         table.put(b"c", b"%d" % number)
         table.commit()
         flush(store)
@@ -575,13 +575,13 @@ def test_a_deleted_history_frees_its_space_after_some_flushes(tmp_path: Path, ne
         store.use_newest_format()
     table = store.table(P)
     for number in range(100):
-        table.append(b"h%03d" % number, os.urandom(10_000))
+        table.put(b"h%03d" % number, os.urandom(10_000))
     table.commit()
     store._flush_db()
     for number in range(90):
         table.delete(b"h%03d" % number)
     for number in range(100, 100 + FILES_PER_COMPACTION):
-        table.append(b"h%03d" % number, b"row")
+        table.put(b"h%03d" % number, b"row")
         table.commit()
         store._flush_db()
     while sum(file["size"] for file in store._families.common.live_files()) > 200_000:
@@ -597,7 +597,7 @@ def test_small_files_of_the_history_are_merged(tmp_path: Path) -> None:
     table = store.table(P)
     rows = {b"h%03d" % number: os.urandom(10) for number in range(FLUSHES_PER_MERGE)}
     for key, row in rows.items():
-        table.append(key, row)
+        table.put(key, row)
         table.commit()
         flush(store)
     store._rewriting._worker.submit(lambda: None).result()
@@ -712,7 +712,7 @@ def test_small_files_are_not_merged_with_large_ones(tmp_path: Path) -> None:
     tables = [store.table(P[:-1] + group) for group in (b"1", b"2")]
     for number in range(FILES_PER_COMPACTION + 2):
         for table in tables:
-            table.append(b"h%03d" % number, os.urandom(10 if number else 10_000))
+            table.put(b"h%03d" % number, os.urandom(10 if number else 10_000))
             table.commit()
         store._flush_db()
     before = store._families.files(store._families.history)
@@ -727,7 +727,7 @@ def test_small_files_are_not_merged_if_the_disk_has_no_room(tmp_path: Path, monk
     store._families.history.set_options({"disable_auto_compactions": "true"})
     table = store.table(P)
     for number in range(FILES_PER_COMPACTION + 1):
-        table.append(b"h%03d" % number, b"row")
+        table.put(b"h%03d" % number, b"row")
         table.commit()
         store._flush_db()
     before = store._families.files(store._families.history)

@@ -278,11 +278,11 @@ class Database:
         """
         if table is not self._table:
             self.load(table)
-        if type(query) is ReadCurrent:  # The most frequent query: handled first, without `match`.
-            return self._state.revision, mvcc.rows_of(table, query.keys)
-        if type(query) is CheckSize:
-            return self._size_error(query)
         match query:
+            case ReadCurrent():
+                return self._state.revision, mvcc.rows_of(table, query.keys)
+            case CheckSize():
+                return self._size_error(query)
             case Range():
                 return mvcc.read(table, query, self._state.revision, self._state.compact_revision)
             case Txn() if txn.is_read_only(query):
@@ -465,7 +465,7 @@ class Database:
         """Complete this entry's changes, as far as memory allows: after a compaction, the history lacks the values."""
         room = results.MAX_RESULT_BYTES
         for at, change in enumerate(self._changes):
-            if change.old is not None and not change.old.key and room > 0:
+            if change.old is mvcc.UNREAD and room > 0:
                 for row in mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1):
                     self._changes[at] = change = Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
             room -= 0 if change.old is None else len(change.old.value)

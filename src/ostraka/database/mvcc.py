@@ -2,7 +2,7 @@
 
 Rows, by their first byte:
     h change id   a change: a header, and the key's `KeyValue` after the change; version 0 means a deletion
-    c key         a copy of the key's last change, if the key exists
+    c key         the present row: a copy of the key's last change, if the key exists; `database.rows` stores it
     d key         a copy of the key's deletion, if the key does not exist, until the deletion is compacted
 A change id is the revision and a number that orders the changes of one revision, both big-endian. So a scan of `h`
 returns the history in order.
@@ -36,10 +36,6 @@ OPEN_END: Final = b"\0"
 encode_change_id: Final = struct.Struct(">QI").pack
 """Encodes a change id from the revision and the change's number in it."""
 
-COPIES: Final = b"c", b"h"
-"""The row `c` of a key is a copy of the key's last change in the history `h`: see `storage.table.table.Copies`. A
-compaction does not remove this change."""
-
 CHANGE_ID_BYTES: Final = 12
 UNLIMITED_ROWS: Final = 1 << 60
 """A limit above any possible number of rows."""
@@ -63,7 +59,7 @@ _CHANGE_ID: Final = 9
 _LINKS: Final = _CHANGE_ID + CHANGE_ID_BYTES
 """The offset of a row's links to earlier changes."""
 _LARGE_BYTES: Final = 4 << 10
-"""Minimum size in bytes of a large row. It is decoded without a copy, and the result is not cached, to save memory."""
+"""Minimum size in bytes of a large row. It is decoded without a copy."""
 _SPARE_PAIRS: Final = 16
 """Number of pairs that a sorted read collects beyond twice its limit, so that it sorts less often."""
 _LINK_FACTOR: Final = 64
@@ -91,27 +87,12 @@ _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
 }
 
 
-class _Decoded:
-    """A cache for the last decoded row, because a transaction often compares a key and then puts it."""
-
-    def __init__(self) -> None:
-        self.last: tuple[bytes, KeyValue] = b"", KeyValue(b"", 0, 0, 0, b"")
-
-
-_decoded: Final = _Decoded()
-
-
 def decode_pair(row: bytes) -> KeyValue:
     """The key and its value after the change in this row."""
-    last, pair = _decoded.last
-    if row is last:
-        return pair
     start = _LINKS + CHANGE_ID_BYTES * row[0]
     if len(row) >= _LARGE_BYTES:
         return _decode(memoryview(row)[start:])
-    pair = _decode(row[start:])
-    _decoded.last = row, pair
-    return pair
+    return _decode(row[start:])
 
 
 def change_id_of(row: bytes) -> bytes:
@@ -119,14 +100,8 @@ def change_id_of(row: bytes) -> bytes:
     return row[_CHANGE_ID:_LINKS]
 
 
-def find_copy(row: bytes) -> tuple[bytes, bool]:
-    """The key of this change's present row (`c`), and True if the change overwrote it: see `storage.deferred`."""
-    pair = decode_pair(row)
-    return b"c" + pair.key, pair.version > 1
-
-
 def summarize(row: bytes) -> bytes:
-    """The parts of a row that the next put of its key needs, in about 17 bytes: see `storage.indexed`."""
+    """The parts of a row that the next put of its key needs, in about 17 bytes: see `database.rows.indexed`."""
     levels, number, revision, sub = _unpack_header(row)
     start = _LINKS + CHANGE_ID_BYTES * levels
     pair, links = _decode(row[start:]), row[_LINKS + CHANGE_ID_BYTES : start]
@@ -143,10 +118,6 @@ def _expand(summary: bytes) -> tuple[bytes, KeyValue]:
 def history_key(row: bytes) -> bytes:
     """The key of the history row (`h`) for the change that this row or summary describes."""
     return b"h" + (encode_change_id(*_decode_summary(row)[:2]) if row[0] == _SUMMARY else row[_CHANGE_ID:_LINKS])
-
-
-SUMMARIES: Final = summarize, history_key
-"""See `storage.indexed.Summaries`."""
 
 
 def next_header(previous: bytes | None, change_id: bytes) -> bytes:
@@ -338,7 +309,7 @@ def _delete_each(table: Table, command: DeleteRange, revision: int, sub: int) ->
         lease.move_key(table, old.key, old.lease, 0)
         table.delete(b"c" + old.key)
         table.put(b"d" + old.key, row)
-        table.append(b"h" + change_id, row)
+        table.put(b"h" + change_id, row)
         yield old
 
 

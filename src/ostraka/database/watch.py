@@ -227,7 +227,7 @@ class Watchers:
             for watched in ranges_containing(change.key):
                 if not watched.pending:
                     self._changed[watched] = None
-                if watched.prev_kv and change.old is not None and not change.old.key:  # Only a summary was read.
+                if watched.prev_kv and change.old is UNREAD:
                     change = Change(change.revision, change.key, self._previous_value(change, {}), change.new)
                 watched.pending.append(change)
                 size = memory_size(change)

@@ -29,11 +29,8 @@ class Table(TableView, Protocol):
         """Like `get` for a copy from `append_with_copy`, but may return only its summary, if that is faster."""
 
     def put(self, key: bytes, value: bytes) -> None: ...
-    def append(self, key: bytes, value: bytes) -> None:
-        """Put a row whose key never existed and was never read. Faster than `put`, above all with ascending keys."""
-
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
-        """Append a row, and put the same value under the key `copy`. Faster than two calls if `copy` changes often.
+        """Put a row of the history, whose key never existed and was never read, and its present row `copy`.
 
         `summary`: the value's summary, if the caller knows it. This saves time in a table with an index.
         """

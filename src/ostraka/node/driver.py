@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -16,21 +16,16 @@ from ostraka.model.effects import Record
 from ostraka.model.events import Event
 from ostraka.model.ids import Duration, GroupId, Index, Instant, NodeId, SaveToken
 
-if TYPE_CHECKING:
-    from ostraka.storage.table.table import Table
-
 
 class Driver(ABC):
     """Passes events to a replica, and carries out its effects."""
 
-    def __init__(self, group_id: GroupId, table: Table, can_recover_log: bool) -> None:
+    def __init__(self, group_id: GroupId, can_recover_log: bool) -> None:
         """`group_id`: identifies the replica in the log, in the store, and in frames between members."""
         self.id: Final = group_id
-        self.table: Table = table
         self.can_recover_log: Final = can_recover_log  # See `Consensus`.
         self.inbox: list[Event] = []  # The events for the next turn.
         self.deadline: Instant | None = None  # The replica's deadline after its last step.
-        self.alarm_at: Instant | None = None  # The time at which the host next checks the deadline; None: not set.
         self.flushed: Index = 0  # The table is durable up to this mark of the log.
         self.unflushed_bytes = 0  # Size of the changes to the table since the last flush began.
         self.unflushed_time: Duration = 0  # The time that these changes took.
@@ -66,6 +61,12 @@ class Driver(ABC):
 
     # The log.
 
+    def note_durable(self, upto: int) -> SaveToken:
+        """Note that the log is durable up to this sequence number. Returns the last durable save."""
+        while self.unsaved and self.unsaved[0][0] <= upto:
+            self.saved = self.unsaved.popleft()[1]
+        return self.saved
+
     @abstractmethod
     def hard_state(self) -> tuple[Record, ...]:
         """The records with which a new segment of the log begins. See `Engine.hard_state`."""
@@ -93,9 +94,14 @@ class Driver(ABC):
         """Write the changes of the table to the store, as one atomic batch."""
 
     def commit_all(self) -> None:
-        """Like `commit_table`, but also write all deferred copies. Raises StorageError."""
+        """Like `commit_table`, but leave no rows to later commits. Raises StorageError."""
         self.commit_table()
-        self.table.commit_all()
+
+    def begin_flush(self) -> Index:
+        """Commit the table for a flush. Returns the mark for `on_flushed`. Raises StorageError."""
+        self.commit_table()
+        self.unflushed_bytes, self.unflushed_time = 0, 0
+        return self.applied
 
     @abstractmethod
     def on_flushed(self, index: Index) -> None:

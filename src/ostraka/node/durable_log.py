@@ -177,9 +177,7 @@ class DurableLog:
 
     def _send_waiting(self, driver: Driver, upto: int) -> None:
         """Send the messages that waited for the log, which is durable up to this sequence number now."""
-        while driver.unsaved and driver.unsaved[0][0] <= upto:
-            driver.saved = driver.unsaved.popleft()[1]
-        saved = driver.saved
+        saved = driver.note_durable(upto)
         if not saved:
             return
         while driver.unsent and driver.unsent[0][0] <= saved:

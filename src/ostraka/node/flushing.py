@@ -15,7 +15,7 @@ from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.rollback import OwnLog
-from ostraka.storage.table.rocks import Compacted
+from ostraka.storage.table.table import Compacted
 
 
 class Flusher:
@@ -48,12 +48,7 @@ class Flusher:
         """Make all tables durable as they are now; `done` is called unless that fails. Raises StorageError."""
         if self._host.failed is not None:  # A replica may have been interrupted in the middle of a change.
             raise self._host.failed
-        for driver in self._host.drivers.values():
-            driver.table.begin_writing_deferred()  # A restart reads the history since the oldest deferred row.
-            driver.commit_table()
-        states = [(driver, driver.table, driver.applied) for driver in self._host.drivers.values()]
-        for driver in self._host.drivers.values():
-            driver.unflushed_bytes, driver.unflushed_time = 0, 0
+        marks = [(driver, driver.begin_flush()) for driver in self._host.drivers.values()]
         self._flushed_at = self._host.clock.now()
         # The default group's state names all other groups. They are opened in `done` of an earlier flush, or of this.
         knows_groups = self._own_log.loss != "" and not self._host.drivers[DEFAULT_GROUP].log_damage
@@ -65,9 +60,8 @@ class Flusher:
                 self._host.fail(StorageError(f"the table could not be flushed: {error}"))
                 return
             self._host.metrics.flushes += 1
-            for driver, table, applied in states:
-                if driver.table is table:  # A snapshot may have replaced the table meanwhile.
-                    driver.on_flushed(applied)
+            for driver, mark in marks:
+                driver.on_flushed(mark)
             self._host.attempt(done)
             if knows_groups and not self._host.drivers[DEFAULT_GROUP].log_damage:
                 self._own_log.loss = ""

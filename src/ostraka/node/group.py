@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ostraka.database.mvcc import COPIES, SUMMARIES, find_copy
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, PermissionDenied, StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
@@ -49,11 +49,6 @@ OperationDone = Callable[[OstrakaError | None], None]
 Observer = Callable[[Entry, Outcome], None]
 
 STORE_BATCH_BYTES: Final = 32 << 10  # Applied entries above this size are written to the store without delay.
-MAX_LARGE_ROWS: Final = 32  # Large rows that wait for the store. Even a short entry can write many: a deletion.
-MAX_PENDING_ROWS: Final = 2_000
-"""With more pending rows, a group writes them to the store before it applies the next entry.
-
-After a start, a single event commits all entries of the log, and scans would become slower with each pending row."""
 TABLE_CACHE_BYTES: Final = 32 << 20
 """Maximum size of the default group's cached rows. A put reads the row that it replaces."""
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
@@ -79,18 +74,12 @@ class Group(Driver):
         on_members_changed: Callable[[], None],
     ) -> None:
         """`on_members_changed` is called after a change of the configuration or of an address."""
-        cache_bytes = TABLE_CACHE_BYTES if group_id == DEFAULT_GROUP else KEYSPACE_CACHE_BYTES
-        # In a sharded keyspace, the history does not grow only at its end, so copies can't be deferred or indexed.
-        finder, summaries = (find_copy, SUMMARIES) if group_id == DEFAULT_GROUP else (None, None)
-        new_table = partial(
-            host.store.table, cache_size=cache_bytes, copies=COPIES, find_copy=finder, summaries=summaries
-        )
-        table = new_table(stored_descriptor(host.descriptors, group_id).prefix(group_id))
-        super().__init__(group_id, table, consensus.can_recover_log)
+        super().__init__(group_id, consensus.can_recover_log)
         self._host: Final = host
         self._turns: Final = turns
         self._log: Final = log
         self._flusher: Final = flusher
+        self.table = self._open_table(stored_descriptor(host.descriptors, group_id).prefix(group_id))
         self.engine: Engine  # Set by `begin`.
         self.machine: Machine = machine(self.table)
         self.meta: SnapshotMeta  # Log position and members of the applied state. Set by `begin`.
@@ -103,8 +92,7 @@ class Group(Driver):
         self.notice_observers: list[Observer] = []  # Called after entries that have notices or change the members.
         self.on_installed: list[Callable[[], None]] = []  # Called after a snapshot has replaced the state.
         self.on_members_changed: Final = on_members_changed
-        # The reason why the members can't be changed now; "": they can. `Keyspaces` sets it for the default group.
-        self.change_refusal: Callable[[], str] = lambda: ""
+        self.change_checks: Final[list[Callable[[], str]]] = []  # Each returns a reason not to change members, or "".
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
@@ -120,14 +108,20 @@ class Group(Driver):
         self._answers: dict[Token, Answer] = {}
         self._operations: dict[Token, OperationDone] = {}
         self.read_waiters: Final = ReadWaiters()
-        self.snapshots: Final = GroupSnapshots(host, flusher, self, new_table, self.byzantine)
+        self.snapshots: Final = GroupSnapshots(host, flusher, self, self.byzantine)
         self._handlers: Final = self._effect_handlers()
-        self.refresh_copies: Final = Refresher(host, self).begin
+        self.refresh_copies: Final = Refresher(host, self, lambda: self.table).begin
 
-    def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members) -> None:
-        """Restore the engine from the durable state and its position."""
+    def _open_table(self, prefix: bytes) -> MvccTable:
+        if self.id != DEFAULT_GROUP:  # In a sharded keyspace, the history does not grow only at its end.
+            return MvccTable(self._host.store, prefix, KEYSPACE_CACHE_BYTES, is_plain=True)
+        commit_later = partial(self._flusher.commit_later, self)
+        return MvccTable(self._host.store, prefix, TABLE_CACHE_BYTES, request_commit=commit_later)
+
+    def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members, log_damage: str) -> None:
+        """Restore the engine from the durable state and its position. `log_damage`: see `Driver`."""
         self.initial_members = members.everyone()
-        self.table.commit_all()  # The table may have restored many deferred rows. No request is waiting yet.
+        self.table.commit_all()  # This may take long after a start, but no request is waiting yet.
         applied = self.table.get(APPLIED)
         self.meta = genesis(members) if applied is None else decode_meta(applied)
         self.flushed = self.meta.index
@@ -138,7 +132,7 @@ class Group(Driver):
         self.epoch = status.epoch
         # A group without a log has shown nothing yet.
         self.read_waiters.is_behind = status.last > 0 or status.recovering_log
-        self.log_damage = "the log was damaged" if status.recovering_log else ""
+        self.log_damage = log_damage or ("the log was damaged" if status.recovering_log else "")
 
     # Requests of the server.
 
@@ -190,7 +184,7 @@ class Group(Driver):
 
         `base`: the configuration that the caller has seen; None: the present one.
         """
-        if refusal := self.change_refusal():
+        if refusal := "; ".join(filter(None, [check() for check in self.change_checks])):
             self._host.clock.call_soon(lambda: done(MembersChanged(refusal)))
             return
         base = base or self.engine.status().members
@@ -329,12 +323,18 @@ class Group(Driver):
             self._uncommitted = 0
             self.table.put(APPLIED, _encode(self.meta))
         self.table.commit()
-        if self.table.is_writing_deferred() or self.table.is_filling_index():
-            self._flusher.commit_later(self)
+
+    def commit_all(self) -> None:
+        self.commit_table()
+        self.table.commit_all()
+
+    def begin_flush(self) -> Index:
+        self.table.prepare_flush()
+        return super().begin_flush()
 
     def on_flushed(self, index: Index) -> None:
         """Tell the engine that the table is durable up to this index."""
-        self.flushed = max(self.flushed, index)
+        self.flushed = max(self.flushed, index)  # A snapshot may have replaced the table during the flush.
         self.add_event(events.Applied(self.applied, self.snapshots.compactable_index()))
 
     def end(self, failure: StorageError) -> None:
@@ -400,7 +400,7 @@ class Group(Driver):
             awaited.setdefault(named.index, {})[named.batch] = named.tokens
         began = self._host.clock.now()
         for entry in effect.entries:
-            if self.table.pending_rows() > MAX_PENDING_ROWS or self.table.pending_large_rows() > MAX_LARGE_ROWS:
+            if self.table.is_full():  # After a start, a single event commits all entries of the log.
                 self.commit_table()
             assert entry.index == self.meta.index + 1, f"entry {entry.index} committed after {self.meta.index}"
             members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members
@@ -486,9 +486,9 @@ class Group(Driver):
     def _install_snapshot(self, effect: effects.InstallSnapshot) -> None:
         self.snapshots.install(effect, self._use_state)
 
-    def _use_state(self, table: Table) -> None:
+    def _use_state(self, prefix: bytes) -> None:
         """Continue with the table of an installed snapshot."""
-        self.table, self._uncommitted = table, 0
+        self.table, self._uncommitted = self._open_table(prefix), 0
         self.machine = self._make_machine(self.table)
         applied = self.table.get(APPLIED)
         assert applied is not None, "checked when it was fetched"

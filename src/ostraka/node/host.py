@@ -107,14 +107,13 @@ class Host(HostCore):
         self.turns.wakeup.max_interval = min(self.turns.wakeup.max_interval, settings.heartbeat)
         self.groups[group_id] = group
         try:
-            group.begin(restore, members)
+            group.begin(restore, members, damage)
         except MissingEntries as missing:
             if not consensus.can_recover_log:
                 raise
             require_other_quorum(self, group_id, self.identity.member, missing)
             damage = str(missing)
-            group.begin(restore, members)
-        group.log_damage = damage or group.log_damage
+            group.begin(restore, members, damage)
         self.join(group)
         if self.log.own.loss and not group.epoch:  # The older copy of the disk may lack this group's whole log.
             self._rollbacks.recover_log(group, self.log.own.loss)

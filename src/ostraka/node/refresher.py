@@ -1,6 +1,6 @@
 """Refreshes all outdated copies before a defragmentation, which can then remove their old values from the disk.
 
-Evidence: tests/node/test_indexed_rows.py; see `storage.indexed`.
+Evidence: tests/node/test_indexed_rows.py; see `database.rows.indexed`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from ostraka.database.rows.table import MvccTable
     from ostraka.node.driver import Driver
     from ostraka.node.host_core import HostCore
 
@@ -17,9 +18,10 @@ if TYPE_CHECKING:
 class Refresher:
     """Refreshes the table of one group, in steps. Only one pass runs at a time, because each reads all keys."""
 
-    def __init__(self, host: HostCore, driver: Driver) -> None:
+    def __init__(self, host: HostCore, driver: Driver, table: Callable[[], MvccTable]) -> None:
         self._host: Final = host
         self._driver: Final = driver
+        self._table: Final = table  # Returns the present table of the group.
         self._waiting: list[Callable[[], None]] = []  # The callers that wait for the next pass.
         self._is_running = False
 
@@ -38,10 +40,10 @@ class Refresher:
     def _passes(self) -> Iterator[None]:
         while self._waiting:
             callers, self._waiting = self._waiting, []
-            table = self._driver.table
+            table = self._table()
             for _ in table.refresh_copies():
                 yield
-                if table is not self._driver.table:  # A snapshot has replaced the state, so the pass begins again.
+                if table is not self._table():  # A snapshot has replaced the state, so the pass begins again.
                     callers, self._waiting = [], callers + self._waiting
                     break
             for done in callers:

@@ -27,7 +27,8 @@ class Turns:
         self._scheduled: dict[GroupId, Driver] = {}
         self._turn_is_due = False
         self.wakeup: Final = WakeupTimer(host.clock, self._on_wakeup)
-        self._alarms: Final[list[tuple[Instant, GroupId]]] = []  # A heap. Only each driver's `alarm_at` is valid.
+        self._alarms: Final[list[tuple[Instant, GroupId]]] = []  # A heap. Only those in `_alarm_at` are valid.
+        self._alarm_at: Final[dict[GroupId, Instant]] = {}  # The time of the next check of each replica's deadline.
 
     def schedule(self, driver: Driver) -> None:
         """Step this replica at the end of the present turn, or after `start`."""
@@ -68,7 +69,7 @@ class Turns:
         self._detect_stall(now)
         while (due := self._next_deadline()) is not None and due <= now:
             driver = self._host.drivers[heapq.heappop(self._alarms)[1]]
-            driver.alarm_at = None
+            del self._alarm_at[driver.id]
             self.schedule(driver)
         self.wakeup.cancel()
         if not self._turn_is_due:  # Otherwise the turn schedules the next wake-up.
@@ -77,8 +78,8 @@ class Turns:
     def _set_alarm(self, driver: Driver) -> None:
         """Set an alarm for this replica's deadline. An earlier alarm stays: see `_next_deadline`."""
         deadline = driver.deadline
-        if deadline is not None and (driver.alarm_at is None or deadline < driver.alarm_at):
-            driver.alarm_at = deadline
+        if deadline is not None and (driver.id not in self._alarm_at or deadline < self._alarm_at[driver.id]):
+            self._alarm_at[driver.id] = deadline
             heapq.heappush(self._alarms, (deadline, driver.id))
 
     def _next_deadline(self) -> Instant | None:
@@ -88,13 +89,14 @@ class Turns:
             due, group_id = alarms[0]
             driver = self._host.drivers.get(group_id)
             if driver is None:  # It was deleted.
+                self._alarm_at.pop(group_id, None)
                 heapq.heappop(alarms)
                 continue
-            if driver.alarm_at == due == driver.deadline:
+            if self._alarm_at.get(group_id) == due == driver.deadline:
                 return due
             heapq.heappop(alarms)
-            if driver.alarm_at == due:
-                driver.alarm_at = None
+            if self._alarm_at.get(group_id) == due:
+                del self._alarm_at[driver.id]
                 self._set_alarm(driver)
         return None
 

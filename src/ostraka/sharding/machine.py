@@ -185,9 +185,6 @@ class TableSection:
     def put(self, key: bytes, value: bytes) -> None:
         self._table.put(self._prefix + key, value)
 
-    def append(self, key: bytes, value: bytes) -> None:
-        self._table.append(self._prefix + key, value)
-
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self._table.append_with_copy(self._prefix + key, self._prefix + copy, value, summary)
 

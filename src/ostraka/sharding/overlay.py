@@ -67,9 +67,6 @@ class Overlay:
         self._written[key] = value
         self._order.add(key)
 
-    def append(self, key: bytes, value: bytes) -> None:
-        self.put(key, value)
-
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self.put(key, value)
         self.put(copy, value)

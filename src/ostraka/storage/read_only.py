@@ -10,14 +10,12 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.errors import Corruption, DirectoryInUse, StorageError
-from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import LOCK
-from ostraka.storage.indexed import Summaries
 from ostraka.storage.table.backing import Batch
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.storage.table.rocks_store import RocksReader
-from ostraka.storage.table.table import Copies, Table
+from ostraka.storage.table.table import Table
 
 OPENING_ATTEMPTS: Final = 20
 """Maximum number of attempts to open a store. An attempt fails if the member replaces files meanwhile."""
@@ -45,15 +43,9 @@ class ReadOnlyStore(RocksReader):
                     raise StorageError(f"the table in {path} can't be opened: {error}") from error
         super().__init__(path, families)
 
-    def table(
-        self,
-        prefix: bytes,
-        copies: Copies | None = None,
-        find_copy: FindCopy | None = None,
-        summaries: Summaries | None = None,
-    ) -> Table:
+    def table(self, prefix: bytes) -> Table:
         """The table of the keys that begin with `prefix`. It can only be read. See `Store.table`."""
-        return Table(self, prefix, 0, copies, find_copy, summaries)
+        return Table(self, prefix, 0)
 
     def allows_deferral(self) -> bool:
         """Always False, because only a writable store defers copies."""
@@ -73,7 +65,7 @@ class ReadOnlyStore(RocksReader):
         """Only a store that writes has new references."""
         return None
 
-    def write(self, batch: Batch, appended: Batch) -> None:
+    def write(self, batch: Batch) -> None:
         """Refuse to write."""
         raise AssertionError("this store is only read")
 

@@ -34,7 +34,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.database.machine import Database
-from ostraka.database.mvcc import COPIES, SUMMARIES, find_copy
+from ostraka.database.rows.table import MvccTable
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.database.users import ReadAuth
 from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongIdentity
@@ -144,7 +144,7 @@ def _open_table(survivor: Survivor) -> None:
     try:
         store = open_without_writing(path)
         descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
-        table = store.table(descriptor.prefix(DEFAULT_GROUP), COPIES, find_copy, SUMMARIES)
+        table = MvccTable(store, descriptor.prefix(DEFAULT_GROUP))
         applied = table.get(APPLIED)
     except StorageError as error:
         if any(os.strerror(code) in str(error) for code in _ERRORS_OF_THE_PROCESS):

@@ -78,8 +78,8 @@ class BucketDriver(Driver):
         """Restore the replica from the table and the log. Raises NewerFormat."""
         from ostraka.buckets.engine import BucketEngine  # Imported here to save memory if there are no buckets.
 
-        table = host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES)
-        super().__init__(BUCKETS, table, can_recover_log=True)
+        super().__init__(BUCKETS, can_recover_log=True)
+        self.table: Final = host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES)
         self._host: Final = host
         decode = record_decoder(BUCKET_RECORDS)
         records: list[Any] = list(host.log.take_records(BUCKETS, decode))

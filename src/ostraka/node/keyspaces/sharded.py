@@ -214,7 +214,7 @@ class Keyspaces:
         host.clock.call_soon(partial(self._end_groups, self._ended))
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_rows)
-        group.change_refusal = self._change_refusal
+        group.change_checks.append(self._change_refusal)
         host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
 
     def get(self, name: str) -> OpenKeyspace | None:

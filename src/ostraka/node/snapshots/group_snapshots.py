@@ -30,15 +30,12 @@ MAX_LOG_FOR_PULL_BYTES = 256 << 20  # Maximum size of the entries kept for a mem
 class GroupSnapshots:
     """Holds, pulls and installs the snapshots of one group, and reports each result to its engine."""
 
-    def __init__(
-        self, host: HostCore, flusher: Flusher, group: Driver, new_table: Callable[..., Table], certified: bool
-    ) -> None:
-        """`new_table` opens the table with a prefix. `certified`: True if snapshots have certified digests."""
+    def __init__(self, host: HostCore, flusher: Flusher, group: Driver, certified: bool) -> None:
+        """`certified`: True if snapshots have certified digests."""
         self.applied_bytes = 0  # Size of the entries that were applied since the last snapshot for other members.
         self._host: Final = host
         self._flusher: Final = flusher
         self._group: Final = group
-        self._new_table: Final = new_table
         self._certified: Final = certified
         self._descriptor = stored_descriptor(host.descriptors, group.id)
         self._held: Final = HeldSnapshots(host.upkeep.chunk_bytes)
@@ -75,7 +72,7 @@ class GroupSnapshots:
     def hold(self, meta: SnapshotMeta, pieces: bytes | None = None) -> None:
         """Take a snapshot of the applied state, which `meta` describes. `pieces`: see `HeldSnapshot`."""
         self._group.commit_all()
-        stored = self._host.store.pin(self.prefix)  # Has outdated copies, and the key index.
+        stored = self._host.store.pin(self.prefix)  # The rows as they are stored, unlike those of `Group.pin`.
         self._held.hold(meta, stored, self._host.clock.now(), pieces)
         self.applied_bytes = 0
         self._host.metrics.snapshots_taken += 1
@@ -84,7 +81,7 @@ class GroupSnapshots:
     def release(self, unused_since: Instant | None = None) -> None:
         """Release all snapshots held for other members, or only those without a request since this instant."""
         gone = self._held.let_go(unused_since)
-        self._group.inbox += [events.SnapshotReleased(index) for index in gone if self._certified]
+        self._group.inbox.extend([events.SnapshotReleased(index) for index in gone if self._certified])
 
     def compactable_index(self) -> Index:
         """The index up to which the log may be compacted: flushed entries, except those after a snapshot being pulled.
@@ -103,7 +100,7 @@ class GroupSnapshots:
         self.stop_pull()
         prefix = self._descriptor.next().prefix(self._group.id)
         self._host.store.drop(prefix)
-        table = self._new_table(prefix, summaries=None)  # The snapshot may contain an index, so create none.
+        table = self._host.store.table(prefix)  # Stores the rows exactly as they arrive.
         wanted = self._host, self._group.id, effect, table, self._fetched
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pull.start()
@@ -120,8 +117,8 @@ class GroupSnapshots:
         ok = self._pull.complete and applied is not None and decode_meta(applied).position == meta.position
         self._group.add_event(events.SnapshotFetched(meta, ok))
 
-    def install(self, effect: effects.InstallSnapshot, use: Callable[[Table], None]) -> None:
-        """Make the pulled snapshot the group's state. `use` gets its table once this is durable."""
+    def install(self, effect: effects.InstallSnapshot, use: Callable[[bytes], None]) -> None:
+        """Make the pulled snapshot the group's state. `use` gets its prefix once this is durable."""
         pull = self._pull
         assert pull is not None and pull.complete and pull.meta.position == effect.meta.position, (
             "fetched before installed"
@@ -129,11 +126,11 @@ class GroupSnapshots:
         store_descriptor(self._host.descriptors, self._group.id, self._descriptor.next())
         self._flusher.flush(lambda: self._installed(pull, use))
 
-    def _installed(self, pull: SnapshotPull, use: Callable[[Table], None]) -> None:
+    def _installed(self, pull: SnapshotPull, use: Callable[[bytes], None]) -> None:
         """Switch to the table of an installed snapshot. Its descriptor is durable, so a restart uses it, too."""
         if self._group.id not in self._host.drivers:
             return  # The group was deleted during the flush.
         assert pull.meta.index > self._group.applied, "an engine installs only what is ahead of it"
         self._host.store.drop(self.prefix)
         self._descriptor, self._pull = self._descriptor.next(), None
-        use(self._new_table(self.prefix))  # This loads the key index, if there is one.
+        use(self.prefix)

@@ -337,9 +337,6 @@ class _RangeRead:
             self._member.host.fail(failure)
             self._rpc.refuse(SERVER_STOPPED)
             return False
-        finally:
-            if self._member.group.table.is_refreshing():
-                self._member.host.flusher.commit_later(self._member.group)
         self.cost = ROWS_PER_TURN
         return True
 

@@ -29,8 +29,7 @@ from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VE
 from ostraka.simulation.tools.trace import Started
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.storage.table.table import UNLIMITED
+from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World

@@ -1,4 +1,4 @@
-"""A compact hash table in memory, which saves itself as a log of rows. Its values are short: see `storage.indexed`.
+"""A compact hash table in memory, which saves itself as a log of rows. Its values are short.
 
 An entry is the salted hash of a key, the length of its value, and this value. The hash selects a page, and a bucket of
 that page. A page is one range of bytes, and doubles when one of its buckets is full. So the index needs no Python
@@ -24,6 +24,9 @@ import msgspec
 
 from ostraka.storage.index.index_pages import BUCKET_BYTES, END, IndexPages
 
+INDEX_LOG: Final = b"\0index "
+"""Prefix of a table's rows with the log of its index. The number of the record follows."""
+
 HASH_BYTES: Final = 12
 """Length of a key's hash in bytes. Among a billion keys, two have the same hash with a probability of 10^-11."""
 
@@ -41,6 +44,12 @@ _Page = tuple[int, list[memoryview]]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(bytes | tuple[int, list[bytes]]).decode
+decode_settings: Final = msgspec.msgpack.Decoder(tuple[bytes, int]).decode
+
+
+def encode_settings(salt: bytes, pages: int) -> bytes:
+    """The first two arguments of `KeyIndex`, as a row."""
+    return _encode((salt, pages))
 
 
 class _Found:

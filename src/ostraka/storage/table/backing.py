@@ -10,6 +10,10 @@ Pair = tuple[bytes, bytes]
 Batch = dict[bytes, bytes | None]
 """Values to write by key; None deletes."""
 
+MARK_BYTES: Final = 16
+"""Length in bytes of a store's mark. A reference is this mark and the key of another row, which reads return instead.
+The mark is random, so no client can write a value that looks like a reference."""
+
 
 class View(Protocol):
     """The rows of a store at one moment. Keys include the prefix."""
@@ -19,19 +23,20 @@ class View(Protocol):
         """The original row of a copy. Raises Corruption if it is missing."""
 
 
-class Backing(Protocol):
-    """The store's interface for its tables. Keys include the prefix."""
+class StoredRows(Protocol):
+    """The rows of a table, without its pending writes. Keys include the prefix."""
 
     def read(self, key: bytes) -> bytes | None: ...
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]: ...
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         """The first keys with start ≤ key < stop, up to the limit `most`. Much faster than `items`."""
 
-    def write(self, batch: Batch, appended: Batch) -> None:
-        """Write both batches atomically. If both have a key, the value in `batch` is stored.
+    def write(self, batch: Batch) -> None:
+        """Write the batch atomically. It may be changed."""
 
-        The keys of `appended` mostly ascend.
-        """
+
+class Backing(StoredRows, Protocol):
+    """The store's interface for the strategies of `database.rows`."""
 
     @property
     def min_referred_bytes(self) -> int:
@@ -51,7 +56,7 @@ class Backing(Protocol):
         """Number of cache misses after which a table creates an index. Only reads to change a copy count."""
 
     def new_index_settings(self) -> bytes | None:
-        """The settings for a new index; None if an index is not allowed yet. See `storage.indexed`."""
+        """The settings for a new index; None if an index is not allowed yet."""
 
     def has_spare_room(self) -> bool:
         """True if the store has enough free space for optional writes."""

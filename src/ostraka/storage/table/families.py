@@ -3,7 +3,7 @@
 The history has its own column family, which is a separate set of files. The rows of the history are written in the
 order of their keys, and are never overwritten. So RocksDB hardly ever rewrites their files. If these files also had
 other rows, each compaction would rewrite them. (The keys of hints in buckets look like those of the history, so these
-few rows are in this family, too.) The log of a table's index (`storage.indexed`) has a family for a similar reason: its
+few rows are in this family, too.) The log of a table's index (`storage.index`) has a family for a similar reason: its
 many short-lived rows would cause compactions that rewrite other rows. All other rows are in the common family.
 
 After a crash, all families must show the same commit, so they are always flushed together. rocksdict can't flush two
@@ -24,7 +24,7 @@ from threading import Lock
 from typing import Any, Final
 
 from ostraka.errors import StorageError
-from ostraka.storage.indexed import INDEX_LOG
+from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_library import rocksdict
 

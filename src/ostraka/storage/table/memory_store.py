@@ -9,13 +9,12 @@ from functools import partial
 from typing import Final
 
 from ostraka.errors import Corruption
-from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Post
-from ostraka.storage.indexed import Summaries, encode_settings
-from ostraka.storage.table.backing import Batch, Pair, Pinned, View, successor
-from ostraka.storage.table.rocks import Compacted, Flushed
-from ostraka.storage.table.table import MARK_BYTES, UNLIMITED, Copies, Table
+from ostraka.storage.index.key_index import encode_settings
+from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
+from ostraka.storage.table.table import Compacted, Flushed, Table
 
+UNLIMITED: Final = 1 << 62  # A number of misses that no table reaches.
 _MEMORY_MARK: Final = b"\xc1 reference to: "  # Not random: simulated clients never write it.
 
 
@@ -37,15 +36,8 @@ class MemoryStore:
         self._lost = 0  # Number of the last flush that a crash interrupted.
         self.min_referred_bytes: Final = 200  # Simulations then have both references and deferred copies.
 
-    def table(
-        self,
-        prefix: bytes,
-        cache_size: int = 0,
-        copies: Copies | None = None,
-        find_copy: FindCopy | None = None,
-        summaries: Summaries | None = None,
-    ) -> Table:
-        return Table(self, prefix, cache_size, copies, find_copy, summaries)
+    def table(self, prefix: bytes, cache_size: int = 0) -> Table:
+        return Table(self, prefix, cache_size)
 
     def use_newest_format(self) -> None:
         """Do nothing, because this store always has the newest format."""
@@ -77,7 +69,7 @@ class MemoryStore:
         return self.copy()
 
     def drop(self, prefix: bytes) -> None:
-        self.write({key: None for key, _ in self.items(prefix, successor(prefix), False)}, {})
+        self.write({key: None for key, _ in self.items(prefix, successor(prefix), False)})
 
     def live_size(self, prefix: bytes) -> int:
         return sum(len(key) + len(value) for key, value in self.items(prefix, successor(prefix), False))
@@ -131,8 +123,7 @@ class MemoryStore:
         first = bisect_left(self._keys, start)
         return iter(self._keys[first : min(first + most, bisect_left(self._keys, stop))])
 
-    def write(self, batch: Batch, appended: Batch) -> None:
-        batch = appended | batch
+    def write(self, batch: Batch) -> None:
         undo = self._undo[-1]
         for key in batch:
             if key not in undo:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import groupby, zip_longest
@@ -12,20 +11,13 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any, Final
 
-from ostraka.errors import NewerFormat, OstrakaError, Overloaded, StorageError, unreleased_format
+from ostraka.errors import NewerFormat, OstrakaError, Overloaded, unreleased_format
 from ostraka.storage.disk import Observe, Post
 from ostraka.storage.table.damage import opening_error, storage_error
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.live_data import LiveData
 from ostraka.storage.table.rocks_library import rocksdict
-
-Flushed = Callable[[StorageError | None], None]
-"""Called later in the event loop when a flush is done: with None, or with the error."""
-
-Compacted = Callable[[OstrakaError | None], None]
-"""Called later in the event loop when a compaction is done: with None, or with the error.
-
-After a StorageError, the store accepts no more writes."""
+from ostraka.storage.table.table import Compacted
 
 MEMTABLE_BYTES: Final = 64 << 20
 """Unflushed data in memory above which RocksDB flushes by itself, unless the disk is small."""

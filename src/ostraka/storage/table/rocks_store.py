@@ -14,23 +14,14 @@ from time import perf_counter
 from typing import Any, Final
 
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.storage.deferred import FindCopy
 from ostraka.storage.disk import Observe, Post, make_directories
-from ostraka.storage.indexed import Summaries, encode_settings
-from ostraka.storage.table.backing import Batch, Pair, Pinned, View, successor
+from ostraka.storage.index.key_index import encode_settings
+from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.table.families import Families
-from ostraka.storage.table.rocks import (
-    MEMTABLE_BYTES,
-    Compacted,
-    Compactor,
-    Flushed,
-    new_cache,
-    require_known_format,
-    tuned,
-)
+from ostraka.storage.table.rocks import MEMTABLE_BYTES, Compactor, new_cache, require_known_format, tuned
 from ostraka.storage.table.rocks_library import rocksdict
-from ostraka.storage.table.table import MARK_BYTES, Copies, Table
+from ostraka.storage.table.table import Compacted, Flushed, Table
 
 FORMAT = 2
 """The format of a new store: one column family, and each row in full."""
@@ -164,15 +155,8 @@ class RocksStore(RocksReader):
         self._flusher: Final = ThreadPoolExecutor(1, "ostraka-flush")
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
 
-    def table(
-        self,
-        prefix: bytes,
-        cache_size: int = 0,
-        copies: Copies | None = None,
-        find_copy: FindCopy | None = None,
-        summaries: Summaries | None = None,
-    ) -> Table:
-        return Table(self, prefix, cache_size, copies, find_copy, summaries)
+    def table(self, prefix: bytes, cache_size: int = 0) -> Table:
+        return Table(self, prefix, cache_size)
 
     def use_newest_format(self) -> None:
         if self._format == NEWEST_FORMAT:
@@ -210,7 +194,7 @@ class RocksStore(RocksReader):
             return None
         if not self._has_references:
             self._has_references = True
-            self.write({_MARK_KEY: self._mark}, {})
+            self.write({_MARK_KEY: self._mark})
         return self._mark + key
 
     def flush(self, done: Flushed) -> None:
@@ -269,10 +253,8 @@ class RocksStore(RocksReader):
             self._rewriting.close()
             self._families.close()
 
-    def write(self, batch: Batch, appended: Batch) -> None:
+    def write(self, batch: Batch) -> None:
         writes, handle_of = rocksdict.WriteBatch(raw_mode=True), self._families.handle_of
-        for key, row in appended.items():
-            writes.put(key, row, handle_of(key))
         for key in sorted(batch):  # RocksDB inserts sorted keys much faster.
             if (value := batch[key]) is None:
                 writes.delete(key, handle_of(key))
@@ -286,7 +268,7 @@ class RocksStore(RocksReader):
             raise self._failure(error) from error
 
     def _write_format(self, number: int) -> None:
-        self.write({_FORMAT_KEY: b"%d" % number}, {})
+        self.write({_FORMAT_KEY: b"%d" % number})
         self._format = number
 
     def _flush(self, done: Flushed) -> None:

@@ -10,25 +10,22 @@ from queue import SimpleQueue
 
 import pytest
 
-from ostraka.storage import deferred
-from ostraka.storage.deferred import FIRST_ORIGINAL
+from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows import deferred
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows.table import MvccTable
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.backing import Batch
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Store, Table
+from tests.database.change_rows import change_row, original_of, present_key
 from tests.storage.test_table import LOOPS, Loop, P, flush
-from tests.storage.test_table_model import COPIES, PREFIXES, SEEDS, Compared, Rows, between, rows_of
+from tests.storage.test_table_model import PREFIXES, SEEDS, Compared, Rows, between, rows_of
 
 CACHE_BYTES = 1 << 20
 KEYS = [b"c%d" % number for number in range(7)]
-
-
-def find_copy(row: bytes) -> tuple[bytes, bool]:
-    """In these tests, the row of a put is `key=value`, and the row of a deletion is only the key."""
-    key, separator, _ = row.partition(b"=")
-    return key, bool(separator)
 
 
 class History:
@@ -46,7 +43,7 @@ class History:
         if self.path is not None:
             self.store = RocksStore(self.path, self.loop.put)
         LOOPS[self.store] = self.loop
-        self.table = self.store.table(P, CACHE_BYTES, COPIES, find_copy)
+        self.table = MvccTable(self.store, P, CACHE_BYTES)
 
     def use_format(self, number: int) -> None:
         """Give a new store a format before 7."""
@@ -63,20 +60,25 @@ class History:
     def put(self, key: bytes, value: bytes, reads: bool = True) -> None:
         if reads:
             self.table.get(key)
-        original, row = self.next_original(), key + b"=" + value
+        original, row = self.next_change(key, value)
         self.table.append_with_copy(original, key, row)
         self.rows |= {original: row, key: row}
 
     def delete(self, key: bytes) -> None:
-        original = self.next_original()
+        original, row = self.next_change(key, None)
         self.table.delete(key)
-        self.table.append(original, key)
-        self.rows[original] = key
+        self.table.put(original, row)
+        self.rows[original] = row
         del self.rows[key]
 
-    def next_original(self) -> bytes:
+    def next_change(self, key: bytes, value: bytes | None) -> tuple[bytes, bytes]:
         self.revision += 1
-        return b"h%08d" % self.revision
+        return change_row(key, self.revision, value)
+
+    def large_value(self) -> bytes:
+        """The shortest value whose row is large."""
+        size = self.store.min_referred_bytes
+        return bytes(2 * size - len(change_row(b"c1", 1, bytes(size))[1]))
 
     def change(self, keys: list[bytes], value: bytes) -> None:
         """Put this value for all keys, and commit."""
@@ -107,7 +109,7 @@ class History:
 def unneeded_originals(rows: Rows) -> list[bytes]:
     """The rows of the history that a compaction of all revisions removes."""
     originals = sorted(key for key in rows if key.startswith(b"h"))
-    last = {find_copy(rows[key])[0]: key for key in originals}
+    last = {present_key(rows[key]): key for key in originals}
     needed = {original for key, original in last.items() if key in rows}
     return [key for key in originals if key not in needed]
 
@@ -125,12 +127,12 @@ def test_a_key_is_written_once_for_many_changes(history: History, monkeypatch: p
     written: list[bytes] = []
     write = history.store.write
 
-    def record(batch: Batch, appended: Batch) -> None:
-        written.extend([*batch, *appended])
-        write(batch, appended)
+    def record(batch: Batch) -> None:
+        written.extend(batch)
+        write(batch)
 
     monkeypatch.setattr(history.store, "write", record)
-    history.table = history.store.table(P, CACHE_BYTES, COPIES, find_copy)
+    history.table = MvccTable(history.store, P, CACHE_BYTES)
     history.change([b"c1"], b"first")
     written.clear()
     for number in range(50):
@@ -148,9 +150,9 @@ def test_a_copy_that_was_not_read_is_written_at_once(history: History) -> None:
     assert history.outdated() == [] and not history.has_extra_row()
 
 
-@pytest.mark.parametrize(("cache_size", "finder"), [(0, find_copy), (CACHE_BYTES, None)], ids=["cache", "find_copy"])
-def test_deferral_needs_a_cache_and_find_copy(history: History, cache_size: int, finder) -> None:
-    history.table = history.store.table(P, cache_size, COPIES, finder)
+@pytest.mark.parametrize(("cache_size", "is_plain"), [(0, False), (CACHE_BYTES, True)])
+def test_a_plain_table_and_one_without_a_cache_defer_nothing(history: History, cache_size: int, is_plain: bool) -> None:
+    history.table = MvccTable(history.store, P, cache_size, is_plain)
     for value in (b"1", b"2", b"3"):
         history.change([b"c1"], value)
         assert history.outdated() == [] and not history.has_extra_row()
@@ -158,7 +160,7 @@ def test_deferral_needs_a_cache_and_find_copy(history: History, cache_size: int,
 
 def test_a_copy_is_deferred_only_if_the_old_and_the_new_row_are_small(history: History) -> None:
     """The stored copy of a large row refers to its original, which a compaction may remove after the next change."""
-    large = bytes(history.store.min_referred_bytes - len(b"c1="))
+    large = history.large_value()
     history.defer([b"c1"])
     for value, is_deferred in ((large[1:], True), (b"", True), (large, False), (large, False), (b"", False)):
         history.change([b"c1"], value)
@@ -192,7 +194,7 @@ def test_a_scan_shows_the_rows_at_the_time_of_its_call(history: History, reverse
 def test_each_commit_writes_some_deferred_copies(history: History, cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 2)
     history.defer(KEYS)
-    assert not history.table.is_writing_deferred()
+    assert not history.table._strategy.is_writing()
     match cause:
         case "size":
             monkeypatch.setattr(deferred, "MAX_DEFERRED_BYTES", 10)
@@ -202,17 +204,17 @@ def test_each_commit_writes_some_deferred_copies(history: History, cause: str, m
             list(history.table.scan(b"c3", b"c4"))
             history.table.commit()
         case "request":
-            history.table.begin_writing_deferred()
+            history.table.prepare_flush()
         case "reopening":
             history.reopen()
     left = len(history.outdated())
     assert left >= len(KEYS) - 2
     while left:
-        assert history.table.is_writing_deferred() and history.has_extra_row()
+        assert history.table._strategy.is_writing() and history.has_extra_row()
         history.table.commit()
         left = max(0, left - 2)
         assert len(history.outdated()) == left
-    assert not history.table.is_writing_deferred() and not history.has_extra_row()
+    assert not history.table._strategy.is_writing() and not history.has_extra_row()
 
 
 def test_each_scan_shows_the_changes_since_the_last_one(history: History) -> None:
@@ -236,18 +238,18 @@ def test_other_reads_do_not_begin_the_writing(history: History) -> None:
     list(history.table.scan(b"a", b"c"))
     list(history.table.scan(b"d", None))
     history.table.commit()
-    assert history.outdated() == KEYS and not history.table.is_writing_deferred()
+    assert history.outdated() == KEYS and not history.table._strategy.is_writing()
 
 
 def test_commit_all_writes_all_copies(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 1)
     history.defer(KEYS)
-    history.table.begin_writing_deferred()
+    history.table.prepare_flush()
     history.change([b"c5"], b"newer")
     history.put(b"c6", b"pending")
     history.table.commit_all()
     pinned = history.store.pin(P)
-    assert dict(pinned.scan(b"", None)) == history.rows and not history.table.is_writing_deferred()
+    assert dict(pinned.scan(b"", None)) == history.rows and not history.table._strategy.is_writing()
     pinned.release()
 
 
@@ -270,7 +272,7 @@ def test_reopening_does_not_defer_a_large_row(history: History) -> None:
     history.change([b"c1"], bytes(history.store.min_referred_bytes))
     history.reopen()
     history.put(b"c1", b"small")
-    assert history.table.pending_rows() == 2, "the next commit writes the original, and replaces the reference"
+    assert len(history.table._pending) == 2, "the next commit writes the original, and replaces the reference"
 
 
 def test_reopening_loses_uncommitted_changes(history: History) -> None:
@@ -300,7 +302,7 @@ def test_reopening_finds_the_copies_after_a_compaction(history: History) -> None
 def test_changes_during_the_writing_survive(history: History, commits: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 1)
     history.defer(KEYS)
-    history.table.begin_writing_deferred()
+    history.table.prepare_flush()
     history.table.commit()
     history.put(b"c0", b"newer")
     history.put(b"c5", b"newer")
@@ -320,8 +322,8 @@ def test_a_read_only_store_finds_deferred_copies(tmp_path: Path) -> None:
         history.table.commit()
         flush(history.store)
         with closing(ReadOnlyStore(tmp_path)) as reader:
-            assert reader.table(P).get(b"c0") == b"c0=old"
-            history.table = reader.table(P, COPIES, find_copy)
+            assert decode_pair(reader.table(P).get(b"c0")).value == b"old"
+            history.table = MvccTable(reader, P)
             history.check()
 
 
@@ -344,26 +346,26 @@ class Deferring(Compared):
     """A store whose tables defer copies, and the rows that they must show."""
 
     def table(self, prefix: bytes) -> Table:
-        return self.store.table(prefix, self.chance.choice([1500, CACHE_BYTES, CACHE_BYTES]), COPIES, find_copy)
+        return MvccTable(self.store, prefix, self.chance.choice([1500, CACHE_BYTES, CACHE_BYTES]))
 
     def key(self) -> bytes:
-        return self.chance.choice([*KEYS, b"a", b"c", b"d", b"h", b"h%08d" % self.revision, b"z"])
+        return self.chance.choice([*KEYS, b"a", b"c", b"d", b"h", original_of(self.revision), b"z"])
 
     def change(self, prefix: bytes) -> None:
         """Put or delete a key, and add the change to the history."""
         self.revision += 1
         table, rows = self.tables[prefix], self.rows[prefix]
-        key, original = self.chance.choice(KEYS), b"h%08d" % self.revision
+        key, original = self.chance.choice(KEYS), original_of(self.revision)
         if self.chance.random() < 0.9:
             assert table.get(key) == rows.get(key)
         if key in rows and self.chance.random() < 0.15:
             table.delete(key)
-            table.append(original, key)
-            rows[original] = key
+            rows[original] = change_row(key, self.revision, None)[1]
+            table.put(original, rows[original])
             del rows[key]
         else:
             size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(2, 20)
-            rows[original] = rows[key] = key + b"=" + self.chance.randbytes(size)
+            rows[original] = rows[key] = change_row(key, self.revision, self.chance.randbytes(size))[1]
             table.append_with_copy(original, key, rows[key])
 
     def forget(self, prefix: bytes) -> None:
@@ -373,7 +375,7 @@ class Deferring(Compared):
             del self.rows[prefix][key]
 
     def write_soon(self, prefix: bytes) -> None:
-        self.tables[prefix].begin_writing_deferred()
+        self.tables[prefix].prepare_flush()
 
     def pin(self, prefix: bytes) -> None:
         self.tables[prefix].commit_all()

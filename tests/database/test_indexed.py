@@ -11,46 +11,36 @@ from types import SimpleNamespace
 
 import pytest
 
+from ostraka.database.mvcc import decode_pair, history_key, summarize
+from ostraka.database.rows import deferred, indexed
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows.indexed import FIRST_UNINDEXED, INDEX_SETTINGS
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption, StorageError
-from ostraka.storage import deferred, indexed
-from ostraka.storage.deferred import FIRST_ORIGINAL
-from ostraka.storage.indexed import FIRST_UNINDEXED, INDEX_LOG, INDEX_SETTINGS
+from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table import rocks_store
-from ostraka.storage.table import table as table_module
 from ostraka.storage.table.backing import Batch, successor
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Table
-from tests.storage.test_deferred import (
+from tests.database.change_rows import change_row, original_of
+from tests.database.test_deferred import (
     CACHE_BYTES,
     KEYS,
     WEIGHTS,
     Deferring,
     DeferringInMemory,
     History,
-    find_copy,
     unneeded_originals,
 )
 from tests.storage.test_table import LOOPS, P, flush
-from tests.storage.test_table_model import COPIES, PREFIXES, SEEDS, Rows, between
+from tests.storage.test_table_model import PREFIXES, SEEDS, Rows, between
 
 MISSES = 10
 """Number of misses after which a table of these tests begins an index. It is above the number of `KEYS`."""
 
 OTHER_KEYS = [b"c" + bytes([letter]) for letter in b"ABCDEFGHIJKLMNOPQRSTUVWXYZ"]
-
-
-def summarize(row: bytes) -> bytes:
-    """In these tests, a row has a key of two bytes, `=`, the key of its original row, and the value."""
-    return row[:12]
-
-
-def original_key(row: bytes) -> bytes:
-    return row[3:12]
-
-
-SUMMARIES = summarize, original_key
 
 
 def visible_rows(table: Table) -> Rows:
@@ -75,7 +65,7 @@ class IndexedHistory(History):
         self.open_table()
 
     def open_table(self) -> None:
-        self.table = self.store.table(P, self.cache_size, COPIES, find_copy, SUMMARIES)
+        self.table = MvccTable(self.store, P, self.cache_size)
 
     def put(self, key: bytes, value: bytes, reads: bool = False) -> None:
         if reads:
@@ -85,15 +75,14 @@ class IndexedHistory(History):
         self.put_without_lookup(key, value)
 
     def put_without_lookup(self, key: bytes, value: bytes) -> None:
-        original = self.next_original()
-        row = key + b"=" + original + value
+        original, row = self.next_change(key, value)
         self.table.append_with_copy(original, key, row, summarize(row) if self.passes_summaries else None)
         self.rows |= {original: row, key: row}
 
     def create(self, keys: list[bytes]) -> None:
         """Create these keys without caching them, so that their next change is a miss."""
         for key in keys:
-            super().put(key, b"h%08d" % (self.revision + 1), reads=False)
+            super().put(key, b"", reads=False)
         self.table.commit()
 
     def has_index(self) -> bool:
@@ -106,10 +95,6 @@ class IndexedHistory(History):
         self.change(KEYS, b"old")
         self.change(KEYS, b"new")
         assert self.has_index() and self.outdated() == KEYS and not self.has_extra_row()
-
-    def large_value(self) -> bytes:
-        """The shortest value whose row is large."""
-        return bytes(self.store.min_referred_bytes - len(b"c1=h00000001"))
 
     def compact(self) -> None:
         """Remove all rows of the history that no copy needs, and commit."""
@@ -187,8 +172,8 @@ def test_changes_of_large_rows_begin_no_index(history: IndexedHistory) -> None:
     assert not history.has_index()
 
 
-def test_a_table_without_summaries_begins_no_index(history: IndexedHistory) -> None:
-    history.table = history.store.table(P, 0, COPIES, find_copy)
+def test_a_plain_table_begins_no_index(history: IndexedHistory) -> None:
+    history.table = MvccTable(history.store, P, is_plain=True)
     history.create(OTHER_KEYS)
     history.change(OTHER_KEYS, b"")
     assert not history.has_index()
@@ -211,7 +196,7 @@ def test_older_formats_begin_no_index(tmp_path: Path, number: int) -> None:
         history.check()
 
 
-@pytest.mark.parametrize("commits", [0, 1, 8, 9], ids="crash after {} commits".format)
+@pytest.mark.parametrize("commits", [0, 1, 7, 8], ids="crash after {} commits".format)
 def test_deferred_copies_are_written_before_the_index_begins(
     cached: IndexedHistory, commits: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -222,7 +207,7 @@ def test_deferred_copies_are_written_before_the_index_begins(
     for _ in range(commits):
         assert cached.has_extra_row() and not cached.has_index()
         cached.change([b"c0", b"c6"], b"meanwhile")
-    assert cached.has_index() == (commits == 9) != cached.has_extra_row()
+    assert cached.has_index() == (commits == 8) != cached.has_extra_row()
     cached.reopen()
     cached.check()
     cached.change(OTHER_KEYS[MISSES:], b"")
@@ -240,7 +225,7 @@ def test_commits_add_the_stored_copies_to_a_new_index(
     history.change([b"c0"], history.large_value())
     history.create([*KEYS[1:], *OTHER_KEYS])
     history.change(OTHER_KEYS[:MISSES], b"")
-    assert history.table.is_filling_index() and history.table.summary(b"cY") == history.rows[b"cY"]
+    assert history.table._strategy._is_filling and history.table.summary(b"cY") == history.rows[b"cY"]
     for value in (b"first", b"second"):  # This key enters the index before its turn, and its copy becomes outdated.
         history.change([b"cZ"], value)
     if crashes:
@@ -248,7 +233,7 @@ def test_commits_add_the_stored_copies_to_a_new_index(
         history.table.put(b"a", b"")
         history.rows[b"a"] = b""
         history.table.commit()
-    while history.table.is_filling_index():
+    while history.table._strategy._is_filling:
         history.check()
         history.table.commit()
     history.reopen()
@@ -271,7 +256,7 @@ def test_filling_an_index_evicts_cached_blocks_and_keeps_the_capacity(tmp_path: 
 
         full = cached_after_reading_the_history()
         history.change([b"c%05d" % number for number in range(MISSES)], b"")
-        while history.table.is_filling_index():
+        while history.table._strategy._is_filling:
             history.table.commit()
         drained = store._cache.get_usage()
         assert history.has_index() and drained < full <= cached_after_reading_the_history()
@@ -282,10 +267,10 @@ def test_a_completed_index_empties_the_cache_of_rows_once(cached: IndexedHistory
     cached.table.get(b"c1")
     cached.change(OTHER_KEYS, b"")
     cached.table.commit_all()
-    assert cached.has_index() and not cached.table._hot and not cached.table._warm
+    assert cached.has_index() and not cached.table._cache._hot and not cached.table._cache._warm
     cached.table.get(b"c1")
     cached.change(OTHER_KEYS, b"")
-    assert P + b"c1" in cached.table._hot
+    assert P + b"c1" in cached.table._cache._hot
 
 
 def test_an_index_is_filled_only_with_spare_room(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -293,7 +278,7 @@ def test_an_index_is_filled_only_with_spare_room(history: IndexedHistory, monkey
     with monkeypatch.context() as full:
         full.setattr(history.store, "has_spare_room", lambda: False)
         history.change(OTHER_KEYS, b"")
-        assert history.has_index() and not history.table.is_filling_index()
+        assert history.has_index() and not history.table._strategy._is_filling
         assert history.table.summary(b"c1") == history.rows[b"c1"]
     history.reopen()
     history.change([b"c2"], b"")
@@ -339,7 +324,7 @@ def test_the_summary_of_a_pending_change_is_the_newest(history: IndexedHistory) 
     history.outdate()
     history.put(b"c1", b"pending")
     history.delete(b"c2")
-    assert summarize(history.table.summary(b"c1")) == summarize(history.rows[b"c1"])
+    assert history.table.summary(b"c1") in (history.rows[b"c1"], summarize(history.rows[b"c1"]))
     assert history.table.summary(b"c2") is None
 
 
@@ -405,7 +390,7 @@ def test_a_summary_is_used_only_after_the_lookup_of_a_copy_without_pending_write
             history.delete(b"c1")
     history.put_without_lookup(b"c1", b"newer")
     # The original rows are pending in all cases. The copy is pending unless its summary was replaced.
-    assert history.table.pending_rows() == {"its lookup": 1, "no lookup": 2, "another lookup": 2}.get(before, 3)
+    assert len(history.table._pending) == {"its lookup": 1, "no lookup": 2, "another lookup": 2}.get(before, 3)
     history.check()
     history.compact()
     history.reopen()
@@ -498,13 +483,13 @@ def test_the_commit_after_a_scan_refreshes_the_scanned_copies(history: IndexedHi
     history.outdate()
     history.table.get(b"c1")
     list(history.table.scan(b"h", None))
-    assert not history.table.is_refreshing()
+    assert not history.table._strategy._refreshed
     list(history.table.scan(b"c2", b"c5"))
-    assert history.table.is_refreshing() and history.outdated() == KEYS
+    assert history.table._strategy._refreshed and history.outdated() == KEYS
     history.table.commit()
     assert history.outdated() == [b"c0", b"c1", b"c5", b"c6"]
     list(history.table.scan(b"c2", b"c5"))
-    assert not history.table.is_refreshing()
+    assert not history.table._strategy._refreshed
 
 
 def test_a_commit_refreshes_a_limited_number_of_bytes(history: IndexedHistory, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -521,7 +506,7 @@ def test_nothing_is_refreshed_without_spare_room(history: IndexedHistory, monkey
     monkeypatch.setattr(history.store, "has_spare_room", lambda: False)
     history.scan_copies()
     history.table.commit()
-    assert history.outdated() == KEYS and not history.table.is_refreshing()
+    assert history.outdated() == KEYS and not history.table._strategy._refreshed
     history.check()
 
 
@@ -549,7 +534,7 @@ def test_refresh_copies_removes_all_old_values(
     history.outdate()
     history.compact()
     if limit == "rows":
-        monkeypatch.setattr(table_module, "ROWS_PER_COMMIT", 2)
+        monkeypatch.setattr(indexed, "ROWS_PER_REFRESH", 2)
     else:
         monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", 2 * len(history.rows[b"c0"]))
     left = len(KEYS)
@@ -557,7 +542,7 @@ def test_refresh_copies_removes_all_old_values(
         history.table.commit()
         assert len(history.outdated()) >= left - 2
         left = len(history.outdated())
-    assert [row for _, row in history.store.items(P, successor(P), False) if row.endswith(b"old")] == []
+    assert [row for _, row in history.store.items(P, successor(P), False) if b"old" in row] == []
     assert history.outdated() == []
 
 
@@ -572,9 +557,9 @@ def test_a_failed_commit_causes_no_corruption_and_no_half_state(
     history.outdate()
     before, pinned, write = dict(history.rows), history.table.pin(), history.store.write
 
-    def fail(batch: Batch, appended: Batch) -> None:
+    def fail(batch: Batch) -> None:
         if is_written:
-            write(batch, appended)
+            write(batch)
         raise StorageError("the disk is full")
 
     history.delete(b"c1")
@@ -602,7 +587,7 @@ def test_a_missing_original_row_is_corruption(tmp_path: Path, read: str) -> None
     with closing(history.store):
         history.store.use_newest_format()
         history.outdate()
-        history.store.write({P + original_key(history.rows[b"c1"]): None}, {})
+        history.store.write({P + history_key(history.rows[b"c1"]): None})
         reads = {
             "get": lambda: history.table.get(b"c1"),
             "scan": history.scan_copies,
@@ -622,8 +607,8 @@ def test_a_read_only_store_loads_the_index(tmp_path: Path) -> None:
         history.compact()
         flush(history.store)
         with closing(ReadOnlyStore(tmp_path)) as reader:
-            assert reader.table(P).get(b"c0").endswith(b"old")
-            history.table = reader.table(P, COPIES, find_copy, SUMMARIES)
+            assert decode_pair(reader.table(P).get(b"c0")).value == b"old"
+            history.table = MvccTable(reader, P)
             history.check()
 
 
@@ -634,23 +619,23 @@ class Indexing(Deferring):
     """A store whose tables first defer copies and then begin an index, and the rows that they must show."""
 
     def table(self, prefix: bytes) -> Table:
-        return self.store.table(prefix, self.chance.choice([0, 1500, CACHE_BYTES]), COPIES, find_copy, SUMMARIES)
+        return MvccTable(self.store, prefix, self.chance.choice([0, 1500, CACHE_BYTES]))
 
     def change(self, prefix: bytes) -> None:
         self.revision += 1
         table, rows = self.tables[prefix], self.rows[prefix]
-        key, original = self.chance.choice(KEYS), b"h%08d" % self.revision
+        key, original = self.chance.choice(KEYS), original_of(self.revision)
         lookups = self.chance.choices([[key], [key, self.chance.choice(KEYS)], []], [8, 1, 1])[0]
         for each in lookups:
             assert table.summary(each) in (rows.get(each), rows.get(each) and summarize(rows[each]))
         if key in rows and self.chance.random() < 0.12:
             table.delete(key)
-            table.append(original, key)
-            rows[original] = key
+            rows[original] = change_row(key, self.revision, None)[1]
+            table.put(original, rows[original])
             del rows[key]
         else:
             size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(20)
-            rows[original] = rows[key] = key + b"=" + original + self.chance.randbytes(size)
+            rows[original] = rows[key] = change_row(key, self.revision, self.chance.randbytes(size))[1]
             summary = summarize(rows[key]) if self.chance.random() < 0.85 else None
             table.append_with_copy(original, key, rows[key], summary)
 
@@ -750,7 +735,7 @@ def test_an_earlier_scan_writes_no_old_value_back() -> None:
 def test_a_missing_original_row_is_corruption_also_in_memory() -> None:
     history = IndexedHistory(None)
     history.outdate()
-    history.store.write({P + original_key(history.rows[b"c1"]): None}, {})
+    history.store.write({P + history_key(history.rows[b"c1"]): None})
     with pytest.raises(Corruption):
         history.table.get(b"c1")
 

@@ -61,6 +61,24 @@ def test_a_change_overrides_what_its_client_has_observed_elsewhere(kind, first, 
     assert cluster.ask(2, Get(1, b"key", read=3)).value == expected
 
 
+@pytest.mark.parametrize(
+    ("kind", "first", "second"),
+    [
+        (T.REMOVE_WINS_SET, ADD, REMOVE),
+        (T.DISABLE_WINS_FLAG, SetFlag(True), SetFlag(False)),
+        (T.MAP, ChangeMap(((b"f", T.REMOVE_WINS_SET, ADD),)), ChangeMap(((b"f", T.REMOVE_WINS_SET, REMOVE),))),
+    ],
+)
+def test_the_deletion_of_a_winning_removal_brings_nothing_back(kind, first, second):
+    cluster = with_a_cut_link(kind, 1)
+    observed = change(cluster, 1, first).seen
+    cluster.run(0.05)
+    change(cluster, 3, second, observed=observed)
+    change(cluster, 3, Delete(), seen=cluster.ask(3, Get(1, b"key")).seen)
+    cluster.run(5)
+    assert cluster.ask(2, Get(1, b"key", read=3)).value is None
+
+
 def test_an_addition_needs_no_other_owner_and_keeps_what_the_client_has_observed():
     cluster = ready(2, bucket(SET, 1, 1, 1, replicas=2))
     cluster.divide([1], [2])

@@ -15,7 +15,7 @@ from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change
 from ostraka.buckets.serving.surveys import Survey
-from ostraka.buckets.values.types import loses_to_concurrent
+from ostraka.buckets.values.types import needs_earlier_writes
 from ostraka.consensus.quorum import at_least
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
@@ -37,7 +37,7 @@ def when_fetched(
     """
     if request.seen is not None:
         fetching = _Fetching(replica, bucket, request.key, request.seen, 1, then)
-    elif was_refused or loses_to_concurrent(bucket.type, request.operation):
+    elif was_refused or needs_earlier_writes(bucket.type, request.operation):
         owners = replica.owners(bucket, partition_of(request.key)).coordinators
         read = min(bucket.read, durable_write, sum(map(replica.is_reachable, owners)))
         fetching = _Fetching(replica, bucket, request.key, request.observed or Seen({}), read, then)

@@ -95,15 +95,18 @@ def stored_size(operation: AnyOperation, names: int = 0) -> int:
     return names + _ENTRY_BYTES + (len(operation.value) if isinstance(operation, Assign) else 0)
 
 
-def loses_to_concurrent(value_type: ValueType, operation: AnyOperation) -> bool:
-    """True if an opposite change undoes this one, unless this one's coordinator has it. An example is a removal."""
+def needs_earlier_writes(value_type: ValueType, operation: AnyOperation) -> bool:
+    """True if an earlier, opposite change can undo this one, unless this one's coordinator has it.
+
+    This also holds for removals that win: their mark only hides the addition, until someone deletes the key.
+    """
     match operation:
         case ChangeSet():
-            return bool(operation.add if value_type is ValueType.REMOVE_WINS_SET else operation.remove)
+            return bool(operation.remove) or value_type is ValueType.REMOVE_WINS_SET
         case SetFlag():
-            return operation.on == (value_type is ValueType.DISABLE_WINS_FLAG)
+            return not operation.on or value_type is ValueType.DISABLE_WINS_FLAG
         case ChangeMap():
-            return bool(operation.remove) or any(loses_to_concurrent(*field[1:]) for field in operation.update)
+            return bool(operation.remove) or any(needs_earlier_writes(*field[1:]) for field in operation.update)
     return isinstance(operation, Delete)
 
 

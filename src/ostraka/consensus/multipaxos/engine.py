@@ -51,7 +51,8 @@ class MultiPaxosEngine(Replica):
             election.check_timeouts(self)
             self.pending.expire(now)
             self.pending.submit(now, self.forward if self.leading is None else self.leading.batches.add)
-            self.pending.request_reads(now, lambda number: reads.ask(self, number))
+            if self.pending.new_reads or self.pending.reads:
+                self.pending.request_reads(now, lambda number: reads.ask(self, number))
             if isinstance(self.role, Leader):
                 self.lead(self.role)
             replication.deliver_chosen(self)

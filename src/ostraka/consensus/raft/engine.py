@@ -56,7 +56,8 @@ class RaftEngine(Replica):
             if not self.is_member:
                 membership.reject_as_nonmember(self)
             self.pending.submit(now, self.forward if self.leading is None else self.leading.batches.add)
-            self.pending.request_reads(now, lambda number: reads.ask(self, number))
+            if self.pending.new_reads or self.pending.reads:
+                self.pending.request_reads(now, lambda number: reads.ask(self, number))
             if isinstance(self.role, Leader):
                 self.lead(self.role)
             if len(self.configurations) > 1:

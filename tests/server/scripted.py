@@ -262,7 +262,11 @@ class World:
     """The member, and one client. Their bytes are exchanged only by `deliver`."""
 
     def __init__(
-        self, max_request_bytes: int = 1_572_864, max_txn_ops: int = 128, progress_every: int = WATCH_PROGRESS_INTERVAL
+        self,
+        max_request_bytes: int = 1_572_864,
+        max_txn_ops: int = 128,
+        progress_every: int = WATCH_PROGRESS_INTERVAL,
+        **options: Any,
     ) -> None:
         self.host = ScriptedHost()
         self.group = ScriptedGroup(self.host.now)
@@ -275,10 +279,10 @@ class World:
             max_request_bytes=max_request_bytes,
             max_txn_ops=max_txn_ops,
             state_size=lambda: 4096,
+            **options,
         )
-        self.router: Router = router_of(self.member, progress_every)
-        assert self.member.watch is not None, "the router has the Watch service"
-        self.watch: Watch = self.member.watch
+        self.watch = Watch(self.member, progress_every)
+        self.router: Router = router_of(self.member, self.watch)
         self.now = 0
         self.server = ServerConnection(self.router, lambda: None, 0, max_request_bytes + (512 << 10))
         self.client = ClientConnection("test", lambda: None, 0)

@@ -123,12 +123,12 @@ async def test_a_watch_ends_with_its_stream(how):
         client.send(1, "POST", "/v3/watch", ends=False)
         client.writer.write(data(1, b'{"create_request": {"key": "aw=="}}'))
         await client.response(1, lambda response: b"created" in response.body)
-        assert port.world.member.watch.streams
+        assert port.world.watch.streams
         if how == "reset":
             client.writer.write(f.rst_stream(1, ErrorCode.CANCEL))
         else:
             client.writer.close()
-        await port.until(lambda: not port.world.member.watch.streams and not port.listener.http1.connections)
+        await port.until(lambda: not port.world.watch.streams and not port.listener.http1.connections)
 
 
 @pytest.mark.parametrize(("method", "path"), [("GET", "/version HTTP/1.1"), ("G T", "/"), ("GET", "/\xe4")])

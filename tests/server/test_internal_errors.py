@@ -13,7 +13,6 @@ from ostraka.api.services import METHODS
 from ostraka.database.watch import Watchers
 from ostraka.errors import StorageError
 from ostraka.harness.cluster import free_ports
-from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.services.locks.queue_index import QueueOrder
 from ostraka.server.services.watch import service as watch
 from ostraka.transport.http2.errors import Status
@@ -54,7 +53,7 @@ LONG_CALLS = [
 
 def guarded_world() -> World:
     world = World()
-    world.router.on_error = InternalErrors(world.member).report
+    world.router.on_error = world.member.internal_errors.report
     return world
 
 
@@ -83,7 +82,7 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
         assert not await status_of("/ostraka.v1.Buckets/Create", {"name": "b"}, {})
         assert not await status_of(PUT, KEY, SHARDED)
         for path, fields, metadata in calls:
-            before = member.internal_errors
+            before = member.internal_errors.count
             with monkeypatch.context() as patch:
                 if calls is UNARY_CALLS:
                     # Also in the compiled build, where `patch` would skip the test.
@@ -92,10 +91,10 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
                     patch.setattr(member, "_packer", None)
                 assert await status_of(path, fields, metadata) == Status.INTERNAL, path
             member.tallies[path].now = member.host.clock.now
-            assert member.internal_errors > before, path
+            assert member.internal_errors.count > before, path
             assert f"internal error in {path}: AttributeError" in caplog.text
         assert not await status_of(PUT, KEY, {})
-        assert f"ostraka_internal_errors_total {member.internal_errors}.0" in (await port.http("GET /metrics"))[2]
+        assert f"ostraka_internal_errors_total {member.internal_errors.count}.0" in (await port.http("GET /metrics"))[2]
         assert not run.ended.done()
         await port.disconnect()
 
@@ -116,7 +115,7 @@ async def test_an_error_in_apply_stops_the_member(tmp_path):
 async def test_an_error_behind_the_gateway_fails_only_its_request(place, monkeypatch):
     async with a_port() as port:
         world, fail = port.world, Mock(side_effect=TypeError("secret"))
-        world.router.on_error = InternalErrors(world.member).report
+        world.router.on_error = world.member.internal_errors.report
         with monkeypatch.context() as patch:
             if place in ("reading", "writing"):
                 patch.setattr(json_mapping, "read" if place == "reading" else "pieces", fail)
@@ -125,7 +124,7 @@ async def test_an_error_behind_the_gateway_fails_only_its_request(place, monkeyp
                     world.router.routes, RANGE, Route(*((fail, None) if place == "handler" else (None, fail)))
                 )
             status, text = await (await http(port)).post("/v3/kv/range", {"key": "aw==", "serializable": True})
-        assert (status, json.loads(text)["code"], world.member.internal_errors) == (500, Status.INTERNAL, 1)
+        assert (status, json.loads(text)["code"], world.member.internal_errors.count) == (500, Status.INTERNAL, 1)
         assert "may have been executed" in text and "secret" not in text
         assert (await (await http(port)).post("/v3/kv/range", {"key": "aw=="}))[0] == 200
 
@@ -190,7 +189,7 @@ def test_an_error_in_a_state_that_calls_share_ends_only_these_calls(long_call, o
     with monkeypatch.context() as patch:
         patch.setattr(owner, method, Mock(side_effect=KeyError))
         put()
-    assert first.outcome.status == Status.INTERNAL and world.member.internal_errors == 1
+    assert first.outcome.status == Status.INTERNAL and world.member.internal_errors.count == 1
     second = begin()
     put()
     assert second.outcome is None and len(second.heard) == (2 if path == WATCH else 0)

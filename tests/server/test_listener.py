@@ -19,6 +19,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import NotLeader, StorageError
+from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.http import Http1Server, HttpPages
 from ostraka.server.connections.listener import FIRST_BYTES_TICKS, GrpcProtocol, Listener
 from ostraka.server.connections.probes import Probes
@@ -128,12 +129,14 @@ async def a_port(
 ) -> AsyncIterator[Port]:
     """`credentials`: the port uses TLS."""
     loop = asyncio.get_running_loop()
-    clock, world = LoopClock(loop), World()
+    clock = LoopClock(loop)
+    scheduler = FairScheduler(clock.call_soon, loop.call_later)
+    world = World(call_last=clock.call_last, pause_after_reads=scheduler.pause_after_reads)
     world.host.now, world.host.call_at, world.host.call_soon = clock.now, clock.call_at, loop.call_soon
     traffic = Traffic()
-    registry = metrics_registry(world.member, traffic, Activity(world.member))
+    registry = metrics_registry(world.member, world.watch, traffic, Activity(world.member))
     http1 = Http1Server(HttpPages(world.member, Probes(world.member), registry, world.router, **pages), loop)
-    listener = Listener(loop, clock, world.member, world.router, lambda: http1, traffic, max_connections)
+    listener = Listener(loop, scheduler, world.member, world.router, lambda: http1, traffic, max_connections)
     listener.http1 = http1
     sock = bind(host, 0)
     address = sock.getsockname()

@@ -148,7 +148,7 @@ def test_the_last_part_has_keys_if_there_are_any(unchanged):
 
 def test_a_stream_is_counted_like_a_range():
     world = World()
-    registry = metrics_registry(world.member, Traffic(), Activity(world.member))
+    registry = metrics_registry(world.member, world.watch, Traffic(), Activity(world.member))
     ended(world, asked(world, all_keys()))
     plain(world, all_keys())
     assert registry.get_sample_value("etcd_mvcc_range_total") == 2

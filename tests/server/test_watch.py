@@ -459,7 +459,7 @@ def test_an_unreadable_state_stops_the_member(world):
 
 
 def test_watches_and_events_are_counted(world):
-    registry = metrics_registry(world.member, Traffic(), Activity(world.member))
+    registry = metrics_registry(world.member, world.watch, Traffic(), Activity(world.member))
     slow, quick = Stream(world), Stream(world)
     slow.create(b"k")
     for key in (b"k", b"l"):

@@ -40,7 +40,7 @@ from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, Only, RefusingRouter
 from ostraka.server.process.counters import Traffic
-from ostraka.server.process.loop_clock import LoopClock, now
+from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.member import Member
@@ -80,7 +80,7 @@ class Listener:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        clock: LoopClock,
+        scheduler: FairScheduler,
         member: Member,
         router: Router,
         make_http1: Callable[[], Http1Server],
@@ -100,12 +100,10 @@ class Listener:
         self.undecided: Final[dict[ProtocolDetector, int]] = {}
         self.grpc: Final[dict[GrpcProtocol, None]] = {}
         self.ending: Final[dict[asyncio.Transport, int]] = {}  # Connections to close soon, and their age in ticks.
-        self.scheduler: Final = FairScheduler(clock.call_soon, loop.call_later)
+        self.scheduler: Final = scheduler
         self.decompression: Final = DecompressionQueue(self.scheduler)
         self.large_requests: Final = member.large_requests
-        self._call_last: Final = clock.call_last
-        member.call_last = clock.call_last
-        member.pause_after_reads = self.scheduler.pause_after_reads
+        self._call_last: Final = member.call_last
         member.unread.measure = self._unread_by_connection
         self._to_write: list[GrpcProtocol] = []
         self._servers: list[asyncio.AbstractServer] = []

@@ -33,6 +33,7 @@ from ostraka.node.metrics import (
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.rpc.member import Member
+from ostraka.server.services.watch.service import Watch
 from ostraka.server.tasks.key_count import KeyCount
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.peer_traffic import PeerTraffic
@@ -47,19 +48,20 @@ REQUEST_TYPES: Final = {
 """The label `type` of etcd's request durations, by method. For the methods of the service Auth, see `request_type`."""
 
 
-def metrics_registry(member: Member, traffic: Traffic, activity: Activity) -> CollectorRegistry:
+def metrics_registry(member: Member, watch: Watch, traffic: Traffic, activity: Activity) -> CollectorRegistry:
     """The metrics of this member."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
-    registry.register(NodeCollector(member, traffic, activity))
+    registry.register(NodeCollector(member, watch, traffic, activity))
     return registry
 
 
 class NodeCollector(Collector):
     """Reads one member's counters."""
 
-    def __init__(self, member: Member, traffic: Traffic, activity: Activity) -> None:
+    def __init__(self, member: Member, watch: Watch, traffic: Traffic, activity: Activity) -> None:
         self.member: Final = member
+        self.watch: Final = watch
         self.traffic: Final = traffic
         self.activity: Final = activity
         self._key_count: Final = KeyCount(member)
@@ -95,7 +97,9 @@ class NodeCollector(Collector):
         yield _gauge("etcd_server_proposals_pending", "Calls that wait for the group.", len(self.member.pending_calls))
         yield _counter("etcd_server_proposals_failed", "Requests that could not be ordered.", counts.proposals_failed)
         yield _counter("ostraka_requests_executed", "Requests executed here.", counts.proposals_applied)
-        yield _counter("ostraka_internal_errors", "Unexpected errors in calls of clients.", self.member.internal_errors)
+        yield _counter(
+            "ostraka_internal_errors", "Unexpected errors in calls of clients.", self.member.internal_errors.count
+        )
         yield _counter("ostraka_messages_discarded", "Peers' messages that were discarded.", counts.messages_discarded)
         yield _counter(
             "ostraka_frames_undecodable", "Peers' frames that could not be decoded.", counts.frames_undecodable
@@ -174,10 +178,7 @@ class NodeCollector(Collector):
             yield _counter("etcd_debugging_lease_revoked", "Leases revoked or expired.", counts.revoked)
 
     def _watches(self) -> Iterator[Metric]:
-        watch = self.member.watch
-        if watch is None:
-            return
-        watchers = watch.watchers
+        watch, watchers = self.watch, self.watch.watchers
         yield _gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", len(watch.streams))
         yield _gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watchers.count)
         yield _gauge(

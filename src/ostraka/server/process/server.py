@@ -53,6 +53,7 @@ from ostraka.node.metrics import NodeMetrics
 from ostraka.node.signing import Signer
 from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.auth.simple_tokens import SimpleTokens
+from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.connections.wrong_scheme import Only
@@ -65,10 +66,10 @@ from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.process.version import BUILD_NAME
-from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.router import router_of
+from ostraka.server.services.watch.service import Watch
 from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.backup_process import start_export
@@ -310,7 +311,8 @@ class Server:
         return host
 
     def _make_services(self, traffic: Traffic) -> None:
-        config = self.config
+        config, checks = self.config, self.config.corruption_checks
+        scheduler = FairScheduler(self.clock.call_soon, self.loop.call_later)
         self.member = Member(
             self.host,
             self.group,
@@ -326,18 +328,20 @@ class Server:
             keyspaces=self.keyspaces,
             buckets=self.buckets,
             start_backup=partial(start_export, config.data_dir / TABLE_DIRECTORY),
+            ready=self._has_state() and not checks.at_start,
+            call_last=self.clock.call_last,
+            pause_after_reads=scheduler.pause_after_reads,
         )
         self._configure_logins()
-        checks = config.corruption_checks
-        self.member.ready = self._has_state() and not checks.at_start
         repair = partial(mark_damaged, config.data_dir / TABLE_DIRECTORY) if self._can_refill() else None
         self.corruption_check = CorruptionCheck(self.member, checks, repair)
         self._regular_backups = self._make_regular_backups()
-        router = router_of(self.member, config.watch_progress_interval)
-        router.on_error = InternalErrors(self.member).report
-        make_http1 = partial(self._make_http1, router, traffic, Activity(self.member, config.extensive_metrics))
+        watch = Watch(self.member, config.watch_progress_interval)
+        router = router_of(self.member, watch)
+        router.on_error = self.member.internal_errors.report
+        make_http1 = partial(self._make_http1, router, watch, traffic, Activity(self.member, config.extensive_metrics))
         most = min(config.max_connections, connections_allowed(self._open_files))
-        self.listener = Listener(self.loop, self.clock, self.member, router, make_http1, traffic, most)
+        self.listener = Listener(self.loop, scheduler, self.member, router, make_http1, traffic, most)
         self.listener.large_requests.scale = self._scale
 
     def _make_regular_backups(self) -> RegularBackups | None:
@@ -349,7 +353,7 @@ class Server:
         self._closers.append(backups.stop)
         return backups
 
-    def _make_http1(self, router: Router, traffic: Traffic, activity: Activity) -> Http1Server:
+    def _make_http1(self, router: Router, watch: Watch, traffic: Traffic, activity: Activity) -> Http1Server:
         """Load the HTTP/1.1 server with its pages. The listener calls this in a thread: see `Listener.load_http1`."""
         from ostraka.server.connections.browsers import BrowserRules
         from ostraka.server.connections.http import Http1Server, HttpPages
@@ -357,7 +361,7 @@ class Server:
 
         config, member = self.config, self.member
         dashboard = self._make_dashboard(member, config, router) if self._make_dashboard is not None else None
-        registry = metrics_registry(member, traffic, activity)
+        registry = metrics_registry(member, watch, traffic, activity)
         own_urls = (*config.advertise_client_urls, *config.grpc_and_http_urls)
         browsers = BrowserRules(config.cors, config.host_whitelist, own_urls)
         return Http1Server(
@@ -537,7 +541,7 @@ class Server:
             self._serve_clients()
 
     def _serve_clients(self) -> None:
-        self.member.ready = True
+        self.member.begin_serving()
         self.serves_clients.set()
         self.listener.serve_early_connections()
         if self._regular_backups is not None:

@@ -13,10 +13,12 @@ Evidence: tests/server/test_internal_errors.py, tests/process/test_any_request.p
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from typing import Final
 
 from ostraka.errors import StorageError
-from ostraka.server.rpc.member import Member
+from ostraka.node.host import Host
+from ostraka.server.rpc.calls import Tally
 from ostraka.transport.http2.errors import Status
 
 log = logging.getLogger("ostraka.server")
@@ -25,18 +27,20 @@ log = logging.getLogger("ostraka.server")
 class InternalErrors:
     """Reports the unexpected errors of one member's calls."""
 
-    def __init__(self, member: Member) -> None:
-        self._member: Final = member
+    def __init__(self, host: Host, tallies: Mapping[str, Tally]) -> None:
+        self.count = 0
+        self._host: Final = host
+        self._tallies: Final = tallies
         self._traced: Final[set[tuple[str, type]]] = set()  # A client can repeat an error, so one traceback is enough.
 
     def report(self, path: str, error: Exception) -> None:
         """Log and count an error: see `Router.on_error`. A failed disk stops the member, whoever notices it."""
-        member, kind = self._member, (path, type(error))
-        member.internal_errors += 1
-        if path in member.tallies:
-            member.tallies[path].handled[Status.INTERNAL] += 1
+        kind = path, type(error)
+        self.count += 1
+        if path in self._tallies:
+            self._tallies[path].handled[Status.INTERNAL] += 1
         trace = None if kind in self._traced else error
         self._traced.add(kind)
         log.error("internal error in %s: %.300r; please report it with the log", path, error, exc_info=trace)
         if isinstance(error, StorageError):
-            member.host.fail(error)
+            self._host.fail(error)

@@ -15,6 +15,7 @@ from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.rpc.backpressure import UnreadReplies
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Tally, refusal_for_error
+from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from ostraka.node.keyspaces.buckets import Buckets
     from ostraka.node.keyspaces.sharded import Keyspaces
     from ostraka.server.services.cluster.snapshot import StartBackup
-    from ostraka.server.services.watch.service import Watch
 
 
 class ServedBy(Enum):
@@ -40,9 +40,7 @@ class ServedBy(Enum):
 class Member:
     """One member of the cluster, which serves the default keyspace."""
 
-    ready = True  # True once this member has a state and is registered: then it serves clients.
     is_stopping = False  # True once `stop` was called.
-    internal_errors = 0  # Unexpected errors in calls: see `internal_errors`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
 
@@ -63,6 +61,9 @@ class Member:
         keyspaces: Keyspaces | None = None,
         buckets: Buckets | None = None,
         start_backup: StartBackup | None = None,
+        ready: bool = True,
+        call_last: Callable[[Callable[[], None]], object] | None = None,
+        pause_after_reads: Callable[[Duration], Duration] | None = None,
     ) -> None:
         """`addresses`: each member's peer URL. `state_size`: bytes of the state's files. `quota`: their limit; 0: none.
 
@@ -70,6 +71,7 @@ class Member:
         """
         self.host: Final = host
         self.group: Final = group
+        self.ready = ready  # True once this member has a state and is registered: then it serves clients.
         self.addresses: Final = addresses
         self.request_timeout: Final = request_timeout
         self.leader_timeout: Final = leader_timeout
@@ -82,7 +84,7 @@ class Member:
         self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
-        self.check_quota: Callable[[int], None] = lambda size: None  # Raises the alarm if these bytes don't fit.
+        self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
@@ -91,14 +93,14 @@ class Member:
         self.keyspaces = keyspaces  # The sharded keyspaces, if this cluster can have any.
         self.buckets = buckets  # None: this member can't have any.
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
-        self.watch: Watch | None = None  # Set by the Watch service, for the metrics.
         self.tallies: Final[dict[str, Tally]] = {}
+        self.internal_errors: Final = InternalErrors(host, self.tallies)
         self.range_successes: Final = Histogram()  # Durations of local reads.
         self.range_failures: Final = Histogram()
         # Runs a callback at the end of this turn, before its sync: see `LoopClock`.
-        self.call_last: Callable[[Callable[[], None]], object] = host.clock.call_soon
+        self.call_last: Final = call_last or host.clock.call_soon
         # The pause that must follow a long range read: see `FairScheduler`.
-        self.pause_after_reads: Callable[[Duration], Duration] = lambda took: 0
+        self.pause_after_reads: Final = pause_after_reads or (lambda took: 0)
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
@@ -202,7 +204,8 @@ class Member:
         """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
         if self.quota and not self.full_members:
             if size > self._quota_room:
-                self.check_quota(size)
+                for measure in self.on_quota_reached:
+                    measure(size)
             if size > self._quota_room:
                 return True
             self._quota_room -= size
@@ -212,6 +215,14 @@ class Member:
     def capacity(self) -> int:
         """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""
         return self.quota or self.state_size() + self.disk_headroom
+
+    def note_space(self, disk_headroom: int, full_members: tuple[NodeId, ...]) -> None:
+        """Take the result of a check of the disk. Puts are refused while any member is full."""
+        self.disk_headroom, self.full_members = disk_headroom, full_members
+
+    def begin_serving(self) -> None:
+        """Serve clients from now on."""
+        self.ready = True
 
     def stop(self) -> None:
         """End all streams and waiting calls that would not end by themselves, since this member is about to stop."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ostraka.model.ids import Duration
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
@@ -29,17 +28,14 @@ from ostraka.server.services.watch.sharded import KeyspaceWatches
 from ostraka.transport.http2.server import Router
 
 
-def router_of(member: Member, progress_interval: Duration = WATCH_PROGRESS_INTERVAL) -> Router:
-    """Route every method of etcd's services to its handler.
-
-    `progress_interval`: the time between two progress notifications, for watches that request them.
-    """
+def router_of(member: Member, watch: Watch | None = None) -> Router:
+    """Route every method to its handler. `watch`: the watches of the default keyspace, if others need them, too."""
     methods = Methods(member)
     if member.group.byzantine:
         methods.router.fields.append((ATTESTED_BY, b"%x" % member.id))
     queue = LockQueue(member.host, member.group, member.access)
     member.on_stop.append(queue.stop)
-    watch = Watch(member, progress_interval)
+    watch = watch or Watch(member, WATCH_PROGRESS_INTERVAL)
     data = (KV(member), Transactions(member), Lease(member), Sessions(member), Keyspaces(member), Buckets(member))
     waiting = (KeyspaceWatches(watch), Signed(member, watch), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))

@@ -109,7 +109,7 @@ class DiskSpaceMonitor:
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
         self._member.group.observers.append(self._applied)
-        self._member.check_quota = self._check_request
+        self._member.on_quota_reached.append(self._check_request)
         self._check_regularly()
 
     def _check_regularly(self) -> None:
@@ -146,14 +146,14 @@ class DiskSpaceMonitor:
         if overview is None:
             return
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
-        member.disk_headroom = max(self._free() - self._min_free, 0)
+        headroom = max(self._free() - self._min_free, 0)
         said = member.id in overview.full_members
         if self._was_raised and not said:  # A client may have cleared it.
             self._refused = 0, 0
         self._was_raised = said
         reason = self._why_full(said)
         # This member refuses puts at once. The others do so when they have applied the alarm.
-        member.full_members = full if overview.puts_refused else (member.id,) if reason and not said else ()
+        member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
         self._must_return_space = self._must_return_space or reason != ""
         if overview.full_members and overview.is_sweeping and member.group.role == "leader" and not self._sweeping:
             self._sweep()

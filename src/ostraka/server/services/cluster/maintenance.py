@@ -173,8 +173,8 @@ class Maintenance:
             return header
         if isinstance(done, Failure):
             return done
-        if not raises:
-            member.full_members = ()  # Accept puts at once. `DiskSpaceMonitor` sets it again if others are full.
+        if not raises:  # Accept puts at once. `DiskSpaceMonitor` notices if others are full.
+            member.note_space(member.disk_headroom, ())
         revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
         return member.packer.header(revision) + _alarms([alarm] if raises or found else [])
 

@@ -82,7 +82,6 @@ class Watch:
 
     def _observe(self) -> None:
         """Pass all changes of the state to `watchers` from now on."""
-        self.member.watch = self
         self.member.group.observers.append(self._applied)
         self.member.group.on_installed.append(self._installed)
 

@@ -1,7 +1,7 @@
 """The interface between the KV service and the two kinds of keyspaces, and the parts of reading that both use.
 
 A *point read* has the field `key`, optionally `revision` and `serializable`, and no others. It is the most frequent
-request. So its few bytes are parsed by hand, and the point reads of one turn share a read index.
+request. So its few bytes are parsed by hand, and the point reads of one turn are answered together.
 
 Evidence: tests/server/test_point_reads.py and test_sharded_point_reads.py: the replies are those of other reads.
 """
@@ -106,14 +106,14 @@ def parse_point_read(message: bytes) -> Read | None:
 
 
 class ReadBatches:
-    """Collects the point reads of a turn, which are then answered from one state."""
+    """Collects the reads of a turn, so that they share a read index and a timeout."""
 
-    def __init__(self, answer: Callable[[list[Rpc], list[Read]], None]) -> None:
-        """`answer` gets calls on one keyspace, and their requests."""
+    def __init__(self, answer: Callable[[list[Rpc], list[Any]], None]) -> None:
+        """`answer` gets calls on one keyspace, and the `read` that was added with each."""
         self.answer: Final = answer
         self.open: Final[dict[Group | None, _ReadBatch]] = {}
 
-    def add(self, rpc: Rpc, read: Read, group: Group | None) -> None:
+    def add(self, rpc: Rpc, read: object, group: Group | None) -> None:
         """Answer a read after a read index of this group. None: answer it at the end of this turn."""
         # Once the group has had its next turn, the batch's read index may be older than this call.
         turn = 0 if group is None else group.turn_count
@@ -138,7 +138,7 @@ class _ReadBatch(PendingCall):
         self._group = group
         self.turn = turn
         self.rpcs: list[Rpc] = []
-        self.reads: list[Read] = []
+        self.reads: list[Any] = []
 
     def ready(self, error: OstrakaError | None) -> None:
         if self.stop_timeout():

@@ -23,11 +23,13 @@ from ostraka.model.consistency import (
 from ostraka.model.durations import upper_bound
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, LeveledReads
+from ostraka.server.kv.keyspace import ReadBatches
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.rpc.steps import ReadIndex, Result, Steps, Wait
+from ostraka.server.rpc.steps import Result, Steps, Wait
 from ostraka.server.tasks.member_lifecycle import membership_view
 from ostraka.transport.http2.headers import metadata_block
+from ostraka.transport.http2.server import ServerCall
 
 TRAILERS_LIFETIME: Final[Duration] = MILLISECOND
 """Time for which replies reuse the encoded trailers with the age of the state."""
@@ -57,6 +59,7 @@ class Levels:
     def __init__(self, member: Member) -> None:
         self.member: Final = member
         self._reads: Final = LeveledReads(member.host.clock, member.group, self._revision)
+        self._linearizable: Final = ReadBatches(_read_each)
         self._encoded = b""  # The last result of `present_trailers`, with its state, and the end of its validity.
         self._encoded_for: object = None
         self._encoded_until: Instant = 0
@@ -69,20 +72,19 @@ class Levels:
         self, rpc: Rpc, serializable: bool, read: Callable[[Rpc, Any], None], query: Range | Txn
     ) -> Steps[Result] | None:
         """Call `read` with the call and its query once the state is recent enough."""
-        if not self.is_recent(rpc.level, serializable):
-            return self._wait(rpc, read, query)
-        self._read(rpc, read, query)
+        if self.is_recent(rpc.level, serializable):
+            self._read(rpc, read, query)
+        elif rpc.level is None or rpc.level.consistency is Consistency.LINEARIZABLE:
+            self._linearizable.add(rpc, partial(self._read, rpc, read, query), self.member.group)
+        else:
+            return self._wait(rpc.call, rpc.level, partial(self._read, rpc, read, query))
         return None
 
-    def _wait(self, rpc: Rpc, read: Callable[[Rpc, Any], None], query: Range | Txn) -> Steps[Result]:
-        call = rpc.call
-        if rpc.level is None:
-            yield ReadIndex()
-        else:
-            # The refusal must arrive before the client's deadline, because it has the reason.
-            time_left = DEFAULT_MAX_WAIT if call.deadline is None else (call.deadline - call.connection.now) * 9 // 10
-            yield Wait(partial(self._reads.wait, rpc.level, time_left=time_left))
-        self._read(rpc, read, query)
+    def _wait(self, call: ServerCall, level: ReadLevel, read: Callable[[], None]) -> Steps[Result]:
+        # The refusal must arrive before the client's deadline, because it has the reason.
+        time_left = DEFAULT_MAX_WAIT if call.deadline is None else (call.deadline - call.connection.now) * 9 // 10
+        yield Wait(partial(self._reads.wait, level, time_left=time_left))
+        read()
         return None
 
     def _read(self, rpc: Rpc, read: Callable[[Rpc, Any], None], query: Range | Txn) -> None:
@@ -114,6 +116,11 @@ class Levels:
         age = self._reads.age_since(current_at)
         text = "unknown" if age is None else upper_bound(age + AGE_MARGIN)
         return _encoded_trailers(self.member.cluster_id, self._revision(), text)
+
+
+def _read_each(rpcs: list[Rpc], reads: list[Callable[[], None]]) -> None:
+    for place, rpc in enumerate(rpcs):
+        rpc.call.attempt(reads[place])
 
 
 @lru_cache(maxsize=1024)

@@ -101,6 +101,23 @@ def test_a_restored_keyspace_continues_above_its_backup_if_the_clock_is_behind(
     assert int(pair["mod_revision"]) > summary(open_backup(file)).revision
 
 
+def test_the_largest_value_that_a_put_accepts_is_restored(run: Run, tmp_path: Path) -> None:
+    value, file = "v" * ((1536 << 10) - 12), str(tmp_path / "largest.db")
+    for name in ("largest", "largest2"):
+        assert run("keyspace", "create", name, "--sharded")[0] == 0
+    assert run("put", "--keyspace", "largest", "big", value)[0] == 0
+    assert run("snapshot", "save", file, "--keyspace", "largest")[0] == 0
+    assert run("keyspace", "restore", "largest2", file) == (0, "1 keys are restored to the keyspace largest2\n")
+    assert run("get", "--keyspace", "largest2", "big") == (0, f"big\n{value}\n")
+
+
+def test_a_split_key_has_a_limited_length(run: Run) -> None:
+    for words, key in (("create long --sharded --split", "a" * 4096), ("split long", "b" * 4096)):
+        code, shown = run("keyspace", *words.split(), key + "x")
+        assert code == 1 and "at most 4096 bytes" in shown
+        assert run("keyspace", *words.split(), key)[0] == 0
+
+
 def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def pairs(file: object) -> Iterator[etcd.KeyValue]:
         assert run("put", "--keyspace", "twice", "other", "")[0] == 0

@@ -66,6 +66,17 @@ def test_nobody_can_log_in_as_a_user_without_a_password(world):
     assert outcome(world, f"{AUTH}UserChangePassword", change, token=root) == PASSWORD_MISSING
 
 
+def test_names_and_roles_have_a_limited_size(world):
+    root = enable(world)
+    for method, request in (("UserAdd", etcd.AuthUserAddRequest), ("RoleAdd", etcd.AuthRoleAddRequest)):
+        assert "at most 32768 bytes" in outcome(world, AUTH + method, request(name="ü" * 16385), token=root)[1]
+        administer(world, method, root, name="ü" * 16384)
+    administer(world, "RoleAdd", root, name="large")
+    grants = [etcd.AuthRoleGrantPermissionRequest(name="large", perm={"key": bytes([n]) * 10**6}) for n in range(5)]
+    statuses = [outcome(world, f"{AUTH}RoleGrantPermission", each, token=root)[0] for each in grants]
+    assert statuses == [Status.OK] * 4 + [Status.INVALID_ARGUMENT]
+
+
 def test_a_client_may_send_the_hash_itself(world):
     root = enable(world)
     stored = b64encode(bcrypt.hashpw(b"other", bcrypt.gensalt(4))).decode()

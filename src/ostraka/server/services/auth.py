@@ -35,6 +35,8 @@ from ostraka.transport.http2.errors import Status
 log = logging.getLogger("ostraka.auth")
 
 PATH: Final = "/etcdserverpb.Auth/"
+MAX_NAME_BYTES: Final = 32768  # In a backup, each name is a key of bbolt, which allows no longer ones.
+MAX_ROLE_BYTES: Final = 4 << 20  # Keys in the permissions of a role. Each change writes all of them again.
 LOGIN_FAILED: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     "etcdserver: authentication failed, invalid user ID or password",
@@ -60,6 +62,15 @@ COST_TOO_HIGH: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     f"ostraka: the cost of hashedPassword is above {MAX_SUPPLIED_COST} and above --bcrypt-cost; nothing was done; give "
     "a hash with a lower cost, or the password",
+)
+NAME_TOO_LONG: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    f"ostraka: the name of a user or role may have at most {MAX_NAME_BYTES} bytes; nothing was done",
+)
+ROLE_TOO_LARGE: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    f"ostraka: the keys in the permissions of a role may have at most {MAX_ROLE_BYTES >> 20} MiB; nothing was done; "
+    "grant a prefix, or use another role",
 )
 
 
@@ -115,6 +126,10 @@ class Auth:
         is_too_costly = self.member.access.passwords.is_too_costly
         if isinstance(command, commands.UserAdd | commands.UserChangePassword) and is_too_costly(command.password):
             return COST_TOO_HIGH
+        if isinstance(command, commands.UserAdd | commands.RoleAdd) and len(ask.name.encode()) > MAX_NAME_BYTES:
+            return NAME_TOO_LONG
+        if isinstance(command, commands.RoleGrantPermission) and _role_size_after(state, command) > MAX_ROLE_BYTES:
+            return ROLE_TOO_LARGE
         if not keyspace or not isinstance(command, commands.RoleGrantPermission | commands.RoleRevokePermission):
             return command
         return commands.InKeyspace(keyspace, command)
@@ -202,6 +217,15 @@ def _stored_hash(ask: Any) -> bytes | Refusal:
 def _grant_permission(ask: Any) -> Command:
     given = Permission(ask.perm.key, ask.perm.range_end, ask.perm.permType) if ask.HasField("perm") else None
     return commands.RoleGrantPermission(ask.name, given)
+
+
+def _role_size_after(state: AuthState, grant: commands.RoleGrantPermission) -> int:
+    """The bytes of the keys in a role's permissions for all keyspaces, with this new one; 0 if the grant is invalid."""
+    role = state.role(grant.role)
+    if role is None or grant.permission is None:
+        return 0
+    others = [each for _, permissions in role.in_keyspaces for each in permissions]
+    return sum([len(each.key) + len(each.range_end) for each in (grant.permission, *role.permissions, *others)])
 
 
 _COMMANDS: Final[dict[str, Callable[[Any], Command | Refusal]]] = {

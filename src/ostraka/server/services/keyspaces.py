@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -29,7 +29,7 @@ from ostraka.server.rpc.commands import wait_for_version
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_keyspace
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import Coordinate, Pause, Propose, ReadIndex, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -60,10 +60,15 @@ PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
 DEFAULT_DATA_GROUPS: Final = 2  # Number of data groups of a new keyspace, if the request has none.
 MAX_LISTED: Final = 100  # Maximum number of transactions in the description of a group.
+MAX_SPLIT_KEY_BYTES: Final = 4096  # The map of all ranges is in memory, and is part of replies.
 NOT_SHARDED: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     "ostraka: only sharded keyspaces can be created: set the field sharded; the only other one is the default "
     "keyspace, which each cluster has; nothing was done",
+)
+SPLIT_KEY_TOO_LONG: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    f"ostraka: a split key may have at most {MAX_SPLIT_KEY_BYTES} bytes: give its beginning; nothing was done",
 )
 
 
@@ -103,6 +108,7 @@ class Keyspaces:
             return NO_KEYSPACES_WITH_PBFT
         if self._is_too_early():
             return NO_KEYSPACES_YET
+        _check_split_keys(ask.splits)
         data_groups = ask.data_groups or DEFAULT_DATA_GROUPS
         done = yield Propose(CreateKeyspace(ask.name, data_groups, tuple(ask.splits), group.meta.members.voters))
         if isinstance(done, Failure):
@@ -168,7 +174,13 @@ def _is_eventual(rpc: Rpc) -> bool:
     return rpc.call.head.metadata.get(CONSISTENCY) == Consistency.EVENTUAL
 
 
+def _check_split_keys(keys: Iterable[bytes]) -> None:
+    if any(len(key) > MAX_SPLIT_KEY_BYTES for key in keys):
+        raise CallRefused(SPLIT_KEY_TOO_LONG)
+
+
 def _split(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+    _check_split_keys([ask.key])
     return coordinator.change_ranges(Split(ask.key))
 
 

@@ -26,7 +26,7 @@ from ostraka.cli.request import (
     send_request,
 )
 from ostraka.client import Client, Transaction
-from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooLarge
 
 RESTORED_BYTES_PER_TRANSACTION = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
 PAIR_OVERHEAD_BYTES = 100  # Approximate size of a pair in a request, without its key and value.
@@ -172,12 +172,17 @@ def _put_all(client: Client, name: str, pairs: Iterator[Any]) -> int:
     count = 0
     try:
         for some in _batches(pairs):
-            with client.transaction() as t:
-                if not count:  # Of two restores at the same time, only one may begin.
-                    _require_empty(t, name)
+            try:
+                with client.transaction() as t:
+                    if not count:  # Of two restores at the same time, only one may begin.
+                        _require_empty(t, name)
+                    for pair in some:
+                        t.put(pair.key, pair.value)
+                count += len(some)
+            except TooLarge:  # A put is the shortest request, so it fits if the pair could be written at all.
                 for pair in some:
-                    t.put(pair.key, pair.value)
-            count += len(some)
+                    client.put(pair.key, pair.value)
+                    count += 1
     except OstrakaError as error:
         if not count:
             raise

@@ -179,3 +179,18 @@ def test_the_backup_of_a_bucket_means_the_same_in_each_form(save, tmp_path):
     bucket, pair = etcd.Bucket(name="hits", type="counter"), etcd.BucketPair(key=b"home")
     (tmp_path / "hits.jsonl").write_bytes(save(b"".join(bucket_file.lines(bucket, [pair])).decode()))
     assert bucket_file.read(tmp_path / "hits.jsonl") == (bucket, [pair])
+
+
+@pytest.mark.parametrize("words", [["serve", "--config-file"], ["bucket", "restore", "--endpoints=unix://none", "b"]])
+def test_a_file_that_is_nested_too_deeply_is_refused(words, tmp_path, capsys):
+    (tmp_path / "deep").write_text("[" * 100_000)
+    assert main([*words, str(tmp_path / "deep")]) in (1, 2)
+    assert str(tmp_path / "deep") in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("login", ["--user=\udcff:secret", "--user=ann:secret\udcff", "--auth-jwt-token=secret\r"])
+def test_a_login_with_invalid_characters_is_a_usage_error(login, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["get", "k", "--endpoints=unix://none", login])
+    error = capsys.readouterr().err
+    assert "invalid characters" in error and "secret" not in error

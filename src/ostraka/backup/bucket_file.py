@@ -44,7 +44,7 @@ def read(path: Path) -> tuple[Any, list[Any]]:
         pairs = [ParseDict(each, etcd.BucketPair()) for each in rest]
         if last["keys"] == len(pairs):
             return ParseDict(first["bucket"], etcd.Bucket(), ignore_unknown_fields=True), pairs
-    except (ValueError, TypeError, KeyError, ParseError):
+    except (ValueError, TypeError, KeyError, ParseError, RecursionError):
         pass
     raise Refused(f"{path} is no complete backup of a bucket: use another one; nothing was written")
 

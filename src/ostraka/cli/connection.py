@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ostraka.client import Client
+from ostraka.client.login import Login
 from ostraka.client.tls import Tls
 
 VARIABLES: Final = {
@@ -69,7 +70,7 @@ def complete_tls(parser: argparse.ArgumentParser, options: argparse.Namespace) -
 
 
 def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
-    """Ask for a missing password on the terminal."""
+    """Check the options for the login, and ask for a missing password on the terminal."""
     if options.auth_jwt_token and options.user:
         parser.error("give either --auth-jwt-token or --user")
     if options.user is None:
@@ -77,6 +78,11 @@ def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace)
     elif options.password is None:
         options.user, colon, password = options.user.partition(":")
         options.password = password if colon else ask_password(parser, "Password: ")
+    if options.user or options.auth_jwt_token:
+        try:
+            Login(options.user or "", options.password or "", options.auth_jwt_token or "")
+        except ValueError as error:
+            parser.error(str(error))
 
 
 def open_client(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Client:

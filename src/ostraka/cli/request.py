@@ -141,10 +141,12 @@ class Parser(argparse.ArgumentParser):
         for place, text in enumerate(arguments):
             if text == "--":
                 break
-            known = text.partition("=")[0] in self._option_string_actions and place < len(arguments) - 1
+            name = text.partition("=")[0]
+            known = name in self._option_string_actions and place < len(arguments) - 1
             if text.startswith("-") and text != "-" and not text[1].isdigit() and not known:
                 command = f"{self.prog} {shlex.join([*arguments[:place], '--', *arguments[place:]])}"
-                message += f"\n{text} was read as an option. If it is a key or a value, put -- before it"
+                shown = name if name in SECRET_OPTIONS else text
+                message += f"\n{shown} was read as an option. If it is a key or a value, put -- before it"
                 if not any(each.partition("=")[0] in SECRET_OPTIONS for each in arguments):
                     message += f": {command}"
                 break

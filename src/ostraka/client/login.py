@@ -35,11 +35,13 @@ class Login:
     """The login of a client: its user and the current token. A client with a given token never logs in."""
 
     def __init__(self, user: str = "", password: str = "", token: str = "") -> None:
-        """Raises ValueError if neither a user nor a token is given, or both."""
+        """Raises ValueError if neither a user nor a token is given, or both, or if they can't be sent."""
         if bool(user) == bool(token) or (token and password):
             raise ValueError("give either user and password, or a token")
         if not token.isascii() or not token.isprintable():
             raise ValueError("the token contains invalid characters: check for a line break at its end")
+        if any("\ud800" <= each <= "\udfff" for each in user + password):
+            raise ValueError("the user or the password contains invalid characters: give them in UTF-8")
         self.user: Final = user
         self._password: Final = password
         self._token: str | None = token or None  # None: log in before the next call. Empty: no login is needed.

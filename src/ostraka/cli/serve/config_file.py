@@ -36,6 +36,8 @@ def read_file(path: str) -> dict[str, Setting]:
         raise ConfigurationError(f"--config-file {path} can't be read: {error.strerror}") from error
     except yaml.YAMLError as error:
         raise ConfigurationError(f"--config-file {path} is not a YAML map of settings: {error}") from error
+    except RecursionError:
+        raise ConfigurationError(f"--config-file {path} is nested too deeply for a YAML map of settings") from None
     if document is None or document.tag == NULL:
         return {}
     if not isinstance(document, yaml.MappingNode):

@@ -10,7 +10,7 @@ import msgspec
 
 from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
-from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.probation import Probation
@@ -18,7 +18,10 @@ from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.storage.identity import Identity
 from ostraka.transport import wire
 
-LEAVE_CHECK_INTERVAL: Final[Duration] = 2 * SECOND
+LEAVE_DELAY: Final[Duration] = 3 * SECOND
+"""A removed member stops if no group of a keyspace has needed it for this time, which is longer than an election."""
+
+LEAVE_CHECK_INTERVAL: Final[Duration] = SECOND // 4
 """Time between two checks that groups of keyspaces still need a removed member."""
 
 CheckDisk = Callable[[NodeId, int, Callable[[str], None]], None]
@@ -133,22 +136,22 @@ class Links:
             return
         if self._keyspace_groups():
             self._is_leaving = True
-            self._leave_unless_needed(was_needed=True)
+            self._leave_unless_needed(self._host.clock.now())
         else:
             self._leave()
 
-    def _leave_unless_needed(self, was_needed: bool) -> None:
-        """Stop if no group of a keyspace has needed this member since the last check; else check again later.
+    def _leave_unless_needed(self, last_needed: Instant) -> None:
+        """Stop if no group of a keyspace has needed this member for `LEAVE_DELAY`; else check again later.
 
         A group without a reachable leader does not need it: removed members may be connected only to each other.
         """
         if self._host.stopped:
             return
-        groups, peers = self._keyspace_groups(), self._host.connected
-        is_needed = bool(peers) and any(group.leader in peers or group.role == "leader" for group in groups)
-        if groups and (is_needed or was_needed):
-            again = partial(self._leave_unless_needed, is_needed)
-            self._host.clock.call_at(self._host.clock.now() + LEAVE_CHECK_INTERVAL, again)
+        groups, peers, now = self._keyspace_groups(), self._host.connected, self._host.clock.now()
+        if peers and any(group.leader in peers or group.role == "leader" for group in groups):
+            last_needed = now
+        if groups and now < last_needed + LEAVE_DELAY:
+            self._host.clock.call_at(now + LEAVE_CHECK_INTERVAL, partial(self._leave_unless_needed, last_needed))
         else:
             self._leave()
 

@@ -293,7 +293,8 @@ def test_an_attempt_that_arrives_after_its_retry_is_not_executed():
     assert cluster.ask(2, Get(1, b"key")).value == 5
 
 
-def test_a_former_owner_does_not_add_a_late_attempt_to_its_retry():
+@pytest.mark.parametrize("meanwhile", ["nothing", "a read", "broken links"])
+def test_a_former_owner_does_not_add_a_late_attempt_to_its_retry(meanwhile):
     """It has missed the end of the ring's change, and the new owners have not asked it about the retry."""
     cluster = ready(4, bucket(COUNTER, 1, 1, 1))
     former = owners(cluster, b"key")[0]
@@ -306,11 +307,28 @@ def test_a_former_owner_does_not_add_a_late_attempt_to_its_retry():
     assert cluster.ask(others[0], Change(1, b"key", Add(5), request=b"id", age=1)).value == 5
     late = []
     cluster.members[former].ask(Change(1, b"key", Add(5), request=b"id"), late.append)
+    if meanwhile == "a read":
+        cluster.members[former].ask(Get(1, b"key", read=2), lambda _: None)
     cluster.run(0.1)
+    if meanwhile == "broken links":
+        cluster.heal()
+        cluster.divide([former], others)
+        cluster.run(0.1)
     cluster.heal()
     cluster.run(5)
     assert cluster.ask(others[0], Get(1, b"key")).value == 5
     assert [type(each) for each in late] == [OutcomeUnknown]
+
+
+def test_a_retry_is_not_executed_if_an_owner_has_left_since_its_first_attempt():
+    """A read may have got the first attempt's write from that owner, without the request's id."""
+    cluster = ready(4, bucket(COUNTER, 1, 1, 1))
+    others = sorted(cluster.members.keys() - {owners(cluster, b"key")[0]})
+    cluster.change_ring(others)
+    cluster.run(5)
+    assert cluster.run(5, cluster.finish_ring_change)
+    cluster.run(0.1)
+    assert isinstance(cluster.ask(others[0], Change(1, b"key", Add(5), request=b"id", age=10**9)), OutcomeUnknown)
 
 
 def test_a_refused_request_is_not_executed_when_its_message_arrives_again():

@@ -5,6 +5,9 @@ compares its data with all earlier owners. When all have done so, the default gr
 
 A replica refuses requests with an older epoch. So when a new owner has compared its data with an earlier owner, both
 know the new ring. From then on, the earlier owner accepts only writes that the new owner also gets.
+
+An earlier owner that misses the end of the change may still execute a write, but can't complete it. The new owners may
+execute its retry without asking that member. So a former owner passes on no rows: by no write, read, delivery or hint.
 """
 
 from __future__ import annotations
@@ -89,6 +92,8 @@ def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
     """Adopt a newer ring. The replica begins without data in the partitions that it joins."""
     if ring.epoch <= replica.epoch:
         return
+    if replica.placement is not None and replica.placement.ring.before:  # The earlier owners leave.
+        replica.requests.lose(replica.now)
     replica.set_ring(ring)
     replica.handover.begin_epoch(replica.now)
     numbers = replica.data.store.numbers

@@ -87,7 +87,8 @@ class _Delivery(Task):
             if not batch:
                 self._since = changed  # The owner has the writes before it.
             bucket = replica.buckets.get(int.from_bytes(row[1:5], "big"))
-            if bucket is None or self._home not in replica.owners(bucket, partition_of(key_in(row))).everyone:
+            owners = () if bucket is None else replica.owners(bucket, partition_of(key_in(row))).everyone
+            if self._home not in owners or replica.id not in owners:
                 continue
             if (value := replica.data.store.get(row)) is not None:
                 batch.append((hint_place(self._home, row), value))

@@ -66,7 +66,7 @@ class QuorumRead(Task):
     def on_due(self) -> None:
         """Ask the owners that have not answered."""
         replica = self._replica
-        if replica.now - self._began >= READ_TIMEOUT:
+        if replica.now - self._began >= READ_TIMEOUT or replica.id not in self._owners().everyone:
             replica.tasks.end(self)
             self._waits = False
             if self.is_complete():
@@ -105,9 +105,11 @@ class QuorumRead(Task):
         """True if R owners have answered.
 
         An owner without its data counts only while the ring changes: then R earlier owners, which have the data, must
-        answer, too.
+        answer, too. The read of a former owner is never complete: see `handover`.
         """
         owners = self._owners()
+        if self._replica.id not in owners.everyone:
+            return False
         if self._waits and any(
             self._replica.is_reachable(each) for each in owners.everyone if not self.has_answered(each)
         ):
@@ -116,6 +118,8 @@ class QuorumRead(Task):
         return has_data(self._whole) and owners.quorum(self._count)(self._whole | self._partial)
 
     def _too_few(self, answered: int) -> TooFewReplicas:
+        if self._replica.id not in self._owners().everyone:
+            return TooFewReplicas("the key has moved to other members meanwhile: try again")
         owners = len(self._owners().everyone)
         return TooFewReplicas(
             f"R = {self._count} can't be reached: {answered} of the key's {owners} owners answer; "

@@ -100,7 +100,7 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
         return TooFewReplicas(
             f"durable W = {durable} can't be reached: {_reached(reachable, owners)}; nothing was written"
         )
-    helpers = [each for each in owners.fallbacks if bucket.sloppy and replica.is_reachable(each)]
+    helpers = [each for each in _fallbacks(replica, bucket, owners) if replica.is_reachable(each)]
     missing = [each for each in owners.everyone if each not in reachable]
     if not owners.quorum(write)(reachable.union(missing[: len(helpers)])):
         return TooFewReplicas(f"W = {write} can't be reached: {_reached(reachable, owners)}; nothing was written")
@@ -110,6 +110,11 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
             "latest write; nothing was written; correct the clock, or ask another member"
         )
     return None
+
+
+def _fallbacks(replica: BucketReplica, bucket: Bucket, owners: Owners) -> Collection[NodeId]:
+    """The members that may keep hints. An owner that is leaving gives none: see `handover`."""
+    return owners.fallbacks if bucket.sloppy and replica.id in owners.now else ()
 
 
 def _reached(reachable: Collection[NodeId], owners: Owners) -> str:
@@ -248,13 +253,14 @@ class Writing(Task):
             self._reply(OutcomeUnknown("the key has moved to other members: repeat it with the same request id"))
             return
         is_late = replica.now - self._began >= HINT_DELAY
+        fallbacks = _fallbacks(replica, self._bucket, owners)
         for owner in owners.everyone:
             if owner == replica.id or owner in self._durable:
                 continue
             if replica.is_reachable(owner):
                 self._send(owner)
-            if self._bucket.sloppy and owner not in self._accepted and (is_late or not replica.is_reachable(owner)):
-                self._send_hint(owner, owners.fallbacks)
+            if fallbacks and owner not in self._accepted and (is_late or not replica.is_reachable(owner)):
+                self._send_hint(owner, fallbacks)
 
     def _send_hint(self, owner: NodeId, fallbacks: Collection[NodeId]) -> None:
         """Ask the next free member to keep the write for this owner."""

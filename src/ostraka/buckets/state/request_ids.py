@@ -59,7 +59,7 @@ class RememberedRequests:
         return tuple((place, found.dot) for place, found in rows if found.dot is not None)
 
     def lose(self, now: Instant) -> None:
-        """Note that a member has left the cluster with its disk. Perhaps only it knew some requests."""
+        """Note that a member has left the cluster, or has handed its keys over. Perhaps only it knew some requests."""
         self._forgotten = now
 
     def may_have_forgotten(self, since: Instant) -> bool:

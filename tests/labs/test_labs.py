@@ -71,9 +71,14 @@ def test_a_check_notices_the_missing_rule(name: str) -> None:
     assert name.startswith("cap") or len(events) < 2000, "a short run is easier to follow"
 
 
-def test_the_command_prints_all_steps_and_writes_the_page(tmp_path, capsys):
+def test_a_group_stays_locked_when_its_leader_crashes():
+    steps = LABS["transactions"].play(lambda event: None)
+    assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 0, 0]
+
+
+def test_the_command_prints_all_steps_and_writes_the_page(tmp_path, capfd):
     assert lab(["election", "--html", str(tmp_path / "lab.html")]) == 0
-    printed = capsys.readouterr().out
+    printed = capfd.readouterr().out
     assert "Raft §5.2" in printed and "ostraka.consensus.raft.election.on_request_vote" in printed
     assert '"event":"explained"' in (tmp_path / "lab.html").read_text()
 

@@ -114,7 +114,11 @@ class Proxied(Cluster):
         """
         rest = [node for node in self.nodes if all(node not in group for group in groups)]
         parts = [*groups, rest]
-        cut = {(one.name, other.name) for part in parts for one in part for other in self.nodes if other not in part}
+        self.cut_only([(one, other) for part in parts for one in part for other in self.nodes if other not in part])
+
+    def cut_only(self, links: Iterable[Link]) -> None:
+        """Cut these links, and restore all others."""
+        cut = {(one.name, other.name) for one, other in links}
         self._cut &= cut  # Links that stay cut deliver nothing in between.
         self._cut |= cut
         self._slow.clear()

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from ostraka.database.commands import VERSION_11, CreateKeyspace, Put, ReadStatus, encode
+from ostraka.database.commands import VERSION_11, CreateKeyspace, Put, Range, ReadStatus, encode
 from ostraka.errors import Conflict, OstrakaError
-from ostraka.labs.clients import Clients
-from ostraka.labs.members import Row
+from ostraka.labs.clients import LEARNER, Clients
+from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
 from ostraka.model.ids import GroupId, Index, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request, unpack
@@ -23,6 +23,7 @@ from ostraka.simulation.workloads.sharded import Program, Transaction
 KEYSPACE: Final = "bank"
 ACCOUNTS: Final = ("alice", "bob")
 SPLIT_KEYS: Final = (b"a", b"b")  # The ledger has the keys before "a", so each account is in another group.
+LATEST: Final = 1 << 62  # A timestamp after all commits.
 BALANCE: Final = 50
 SHOWN_COMMANDS: Final = (commands.Prepare, commands.Decide, commands.Abort, commands.Resolve)
 
@@ -45,7 +46,13 @@ class Accounts(Clients):
     def __init__(self, world: World, dice: object) -> None:
         super().__init__(world, dice)
         self._seen: Final[dict[GroupId, Index]] = {}
-        self.outcomes = 0  # The number of transactions that the ledger has committed or aborted.
+        self.decision = ""  # The ledger's latest one.
+        self._observed: Final[list[OpenKeyspace]] = []
+        self._messages: Final[list[tuple[str, str, Label]]] = []
+        # The state of the groups after their last committed entry. If a leader crashes, its followers have this entry,
+        # but execute it only after the next election. So their own state may be older.
+        self._balances: Final[dict[str, str]] = {}
+        self._locks: Final[dict[str, str]] = {}  # For each locked group, the balance that a commit would write.
         self._commits: Final = CommitTimes(world.trace)
         self.last_read: dict[str, int] = {}  # The balances that a client has read last.
 
@@ -71,10 +78,12 @@ class Accounts(Clients):
         """Add the commands of the transactions to the trace, when the first member executes them."""
         for node in self._world.nodes:
             keyspace = self.keyspace(node)
-            assert keyspace is not None, "the keyspace is ready"
+            if keyspace is None or keyspace in self._observed:
+                continue
+            self._observed.append(keyspace)
             self._commits.observe(keyspace)
             for number, group in keyspace.groups.items():
-                group.observers.append(partial(self._executed, self._name(keyspace, number), number))
+                group.observers.append(partial(self._executed, self._name(keyspace, number), number, group))
 
     @staticmethod
     def _name(keyspace: OpenKeyspace, number: GroupId) -> str:
@@ -82,7 +91,7 @@ class Accounts(Clients):
         place = keyspace.keyspace.groups.index(number)
         return f"group of {ACCOUNTS[place - 1]}" if place else "ledger"
 
-    def _executed(self, name: str, number: GroupId, entry: Entry, outcome: Outcome) -> None:
+    def _executed(self, name: str, number: GroupId, group: Group, entry: Entry, outcome: Outcome) -> None:
         if entry.index <= self._seen.get(number, 0):
             return
         self._seen[number] = entry.index
@@ -90,43 +99,63 @@ class Accounts(Clients):
             for request, reply in zip(unpack(batch.requests), replies, strict=True):
                 command = commands.decode_command(request.payload)
                 if isinstance(command, SHOWN_COMMANDS):
-                    self.outcomes += name == "ledger"
-                    self._world.note(f"{name}: {_words(command)} → {_words(commands.decode_reply(reply))}")
+                    self._show(name, batch.origin, command, commands.decode_reply(reply))
+        if name != "ledger":
+            found = group.query(commands.ReadAt(Range(name.removeprefix("group of ").encode()), LATEST)).kvs
+            self._balances[name] = found[0].value.decode() if found else "–"
+            if not group.query(commands.ListPrepared()):
+                self._locks.pop(name, None)
 
-    def _replica(self, name: str) -> Group:
-        """The replica of this group that has executed the most entries."""
-        keyspaces = [keyspace for node in self._world.nodes if (keyspace := self.keyspace(node)) is not None]
-        replicas = [
-            group
-            for keyspace in keyspaces
-            for number, group in keyspace.groups.items()
-            if self._name(keyspace, number) == name
-        ]
-        return max(replicas, key=lambda group: group.applied)
+    def _show(self, name: str, sender: NodeId, command: object, reply: object) -> None:
+        self._world.note(f"{name}: {_words(command)} → {_words(reply)}")
+        label = Label(_words(command))
+        if name == "ledger":
+            self.decision = _words(reply)
+        elif isinstance(command, commands.Prepare) and isinstance(reply, commands.Prepared):
+            self._locks[name] = "".join([(each.value or b"").decode() for each in command.writes])
+        elif isinstance(command, commands.Prepare):
+            label = Label("Prepare", "refused", False)
+        self._messages.append((f"n{sender}", name, label))
 
     def is_locked(self, account: str) -> bool:
         """True if a transaction has locks in the group of this account."""
-        return bool(self._replica(f"group of {account}").query(commands.ListPrepared()))
+        return f"group of {account}" in self._locks
 
     def leader_of(self, name: str) -> NodeId:
-        """The member that leads a group; 0: it has crashed."""
-        leader = self._replica(name).leader
-        return leader if leader and self._world.members[leader].group is not None else 0
+        """The member that leads a group; 0: there is none."""
+        for node in self._world.nodes:
+            if keyspace := self.keyspace(node):
+                for number, group in keyspace.groups.items():
+                    if self._name(keyspace, number) == name and group.role == "leader":
+                        return node
+        return 0
 
-    def table(self) -> list[Row]:
-        rows: list[Row] = [("", "leader", "locked", "last balance that a client has read")]
-        for name in ("ledger", *(f"group of {account}" for account in ACCOUNTS)):
-            leader = self.leader_of(name)
-            account = name.removeprefix("group of ")
-            state = (
-                ("yes" if self.is_locked(account) else "no", str(self.last_read.get(account, "–")))
-                if account in ACCOUNTS
-                else ("", "")
-            )
-            rows.append((name, f"n{leader}" if leader else "crashed", *state))
-        return rows
+    def actors(self, scenes: SceneRecorder) -> list[Actor]:
+        if self._observed:
+            self.observe()  # A member may have restarted.
+        while self._messages:
+            scenes.delivered(*self._messages.pop(0))
+        actors = [Actor(f"n{node}", "" if self.keyspace(node) else "down", {}) for node in self._world.nodes]
+        for name in [f"group of {account}" for account in ACCOUNTS]:
+            facts = {"balance": self._balances.get(name, "–"), "prepared balance": self._locks.get(name) or "–"}
+            actors.append(Actor(name, "locked" if name in self._locks else "not locked", facts, "thing"))
+        return [*actors, Actor("ledger", "", {"decision": self.decision or "–"}, "thing")]
 
     # The clients.
+
+    def write_for_learner(self, node: NodeId) -> None:
+        self.move(node, LEARNER, 10)
+
+    def read_for_learner(self, node: NodeId) -> None:
+        self.read(node, LEARNER)
+
+    def move(self, node: NodeId, client: str, amount: int) -> Transfer:
+        """Move money from Alice to Bob."""
+
+        def moved(found: dict[str, int]) -> dict[str, int]:
+            return {"alice": found["alice"] - amount, "bob": found["bob"] + amount}
+
+        return self.transact(node, client, f"move {amount} to Bob", moved)
 
     def open_account(self, node: NodeId, account: str) -> Transfer:
         """Set the balance of an account."""
@@ -148,14 +177,14 @@ class Accounts(Clients):
             self.last_read = yield from balances(done.transaction)
             return ", ".join([f"{account}={balance}" for account, balance in self.last_read.items()])
 
-        self._run(done, node, "read both accounts", program())
+        self._run(done, node, "read both", program())
         return done
 
     def transact(
         self, node: NodeId, client: str, asks: str, changes: Callable[[dict[str, int]], dict[str, int]]
     ) -> Transfer:
         """Read both balances, compute, and commit the changes."""
-        done = Transfer(client, Transaction(), client.encode())
+        done = Transfer(client, Transaction(), f"{client} {self._position()}".encode())
 
         def program() -> Program:
             for account, balance in changes((yield from balances(done.transaction))).items():
@@ -172,7 +201,7 @@ class Accounts(Clients):
         def program() -> Program:
             return f"committed at {(yield from earlier.transaction.commit(earlier.request, 0))}"
 
-        self._run(again, node, "commit again, with the same request id", program())
+        self._run(again, node, "retry, same id", program())
         return again
 
     def _run(self, transfer: Transfer, node: NodeId, asks: str, program: Program) -> None:

@@ -14,7 +14,7 @@ from ostraka.consensus.pbft.certificates import Kind, digest_of, seal_of, statem
 from ostraka.consensus.pbft.messages import Forward, PrePrepare
 from ostraka.consensus.quorum import Quorum, at_least
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
-from ostraka.labs.members import names
+from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.faults.signed_lies import signed
@@ -37,7 +37,7 @@ def _agree(cluster: SimulatedCluster) -> Iterator[Step]:
     primary = cluster.settle()
     backups = cluster.others(primary)
     call = cluster.put(primary, "x", "a")
-    cluster.until(lambda: any("x=a (accepted)" in row[-1] for row in cluster.table() if row[0] != f"n{primary}"))
+    cluster.until(lambda: all(cluster.shown(node).log for node in backups))
     yield cluster.explain(
         f"A cluster of four members tolerates one that lies. n{primary} is the primary (the leader) of view "
         f"{cluster.replica(primary).view}, and proposes x=a. A backup accepts the proposal, and tells all members "
@@ -47,25 +47,27 @@ def _agree(cluster: SimulatedCluster) -> Iterator[Step]:
         function=agreement.on_pre_prepare,
         paper="PBFT §4.2: pre-prepare",
         node=primary,
+        messages=["PrePrepare"],
     )
-    cluster.until(lambda: any("x=a (prepared)" in row[-1] for row in cluster.table()))
+    cluster.until(lambda: all(cluster.shown(node).log[-1].epoch != "accepted" for node in cluster.nodes))
     yield cluster.explain(
-        "A member now knows that three of the four members, itself included, have accepted the same proposal. So no "
-        "other entry can get three votes in this view: two groups of three share at least two members, and only one "
+        "Each member now knows that three of the four members, itself included, have accepted the same proposal. So "
+        "no other entry can get three votes in this view: two groups of three share at least two members, and only one "
         "member lies.",
         look_at="the log: the entry is `prepared`.",
         function=agreement.check_votes,
         paper="PBFT §4.2: prepare",
+        messages=["Prepare"],
     )
-    cluster.until(lambda: call.done)
+    cluster.until(lambda: call.done and all(cluster.position(node, "x=a") for node in backups))
     yield cluster.explain(
         "Three members have confirmed that the entry is prepared. Now it is committed: it also survives a change of "
         "the primary. The members execute it.",
         look_at="the log: the entry is `committed`.",
         function=execution.execute,
         paper="PBFT §4.2: commit",
+        messages=["Commit"],
     )
-    cluster.until(lambda: all(cluster.position(node, "x=a") for node in backups))
 
 
 def _equivocate(cluster: SimulatedCluster) -> Iterator[Step]:
@@ -74,7 +76,9 @@ def _equivocate(cluster: SimulatedCluster) -> Iterator[Step]:
     one, *others = cluster.others(traitor)
     _tell_two_stories(cluster, traitor, others)
     cluster.put(traitor, "coin", "ada")
-    cluster.until(lambda: _owners(cluster, (one, *others)) == {"ada", "bob"})
+    cluster.until(
+        lambda: all(any("coin" in each.content for each in cluster.shown(node).log) for node in (one, *others))
+    )
     yield cluster.explain(
         f"Now n{traitor} lies: it wants to spend one coin twice. It tells n{one} that the coin belongs to Ada, and "
         f"{names(others)} that the coin belongs to Bob. Both proposals have a valid signature and the same index.",
@@ -82,6 +86,7 @@ def _equivocate(cluster: SimulatedCluster) -> Iterator[Step]:
         function=agreement.on_pre_prepare,
         paper="PBFT §4.2",
         node=traitor,
+        messages=["PrePrepare"],
     )
 
 
@@ -89,18 +94,27 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
     """The others agree on one of the two entries, under another primary."""
     traitor = cluster.leader()
     honest = cluster.others(traitor)
-    call = cluster.put(honest[0], "y", "b", client="another client")
-    cluster.until(lambda: any(cluster.replica(node).view for node in honest))
+    cluster.run_for(10 * MILLISECOND)
     yield cluster.explain(
-        "To be committed, an entry must be prepared on three members. This is true for neither of the two entries, so "
-        "no member executes either of them. The write y=b of another client is the next entry. It must wait, because "
-        f"entries are executed in order. So the backups suspect n{traitor}, and request the next view. Each of them "
-        "reports its prepared entries.",
+        "The backups tell each other what they have accepted. To be committed, an entry must be prepared on three "
+        "members. This is true for neither of the two entries, so no member executes either of them.",
+        look_at="the logs: coin=bob is prepared on only two members, and coin=ada on none.",
+        function=agreement.check_votes,
+        paper="PBFT §4.2",
+        node=traitor,
+        messages=["Prepare"],
+    )
+    call = cluster.put(honest[0], "y", "b", client="another client")
+    cluster.until_sent("ViewChange", arrived=len(honest))
+    yield cluster.explain(
+        "The write y=b of another client is the next entry. It must wait, because entries are executed in order. So "
+        f"the backups suspect n{traitor}, and request the next view. Each of them reports its prepared entries.",
         look_at="the views of the members.",
         function=view_change.request_view,
         paper="PBFT §4.4",
+        messages=["ViewChange"],
     )
-    cluster.until(lambda: call.done and all(cluster.position(node, "y=b") for node in honest))
+    cluster.until(lambda: call.done and all(each.committed for node in honest for each in cluster.shown(node).log))
     yield cluster.explain(
         f"n{cluster.leader()} is the primary of the new view. It must propose the prepared entries again, and sends "
         "the others a proof that it does so. All correct members execute the same entry, so the coin is spent only "
@@ -109,13 +123,8 @@ def _replace_primary(cluster: SimulatedCluster) -> Iterator[Step]:
         function=view_change.reproposals,
         paper="PBFT §4.4",
         node=cluster.leader(),
+        messages=["NewView"],
     )
-
-
-def _owners(cluster: SimulatedCluster, nodes: Iterable[NodeId]) -> set[str]:
-    """The owners of the coin in the logs of these members."""
-    logs = " ".join([row[-1] for row in cluster.table() if row[0] in {f"n{node}" for node in nodes}])
-    return {owner for owner in ("ada", "bob") if f"coin={owner}" in logs}
 
 
 def _tell_two_stories(cluster: SimulatedCluster, traitor: NodeId, victims: Sequence[NodeId]) -> None:

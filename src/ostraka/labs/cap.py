@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -17,15 +18,17 @@ from ostraka.buckets.serving import writing
 from ostraka.client import Client, KeyValue
 from ostraka.consensus.raft import reads, replication
 from ostraka.errors import OstrakaError
+from ostraka.labs.actions import Action, possible_actions
 from ostraka.labs.lesson import READY, Exercise, Lab, Step, Violation, explained_at
-from ostraka.labs.members import Row
+from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
 from ostraka.model.ids import NodeId
-from ostraka.simulation.tools.trace import Note, Sink
+from ostraka.simulation.tools.trace import Link, Note, Sink
 from ostraka.testing.cluster import ClusterUnderTest
 
 TIMEOUT: Final = 10.0  # Seconds until a client stops waiting for an answer. A busy disk can take several.
 CUT_OFF_TIMEOUT: Final = 1.5  # The same at a member that is cut off, where some answers never come.
 MERGE_TIMEOUT: Final = 30.0  # Seconds.
+ACTION_TIME: Final = 2.0  # Seconds for an election or a merge after a learner's action.
 GILBERT_LYNCH: Final = "Gilbert and Lynch, Brewer's Conjecture, §3"
 
 
@@ -37,14 +40,19 @@ class RealCluster:
         self._directory: Final = tempfile.TemporaryDirectory(prefix="ostraka-lab-")
         self._members: Final = ClusterUnderTest(Path(self._directory.name))
         self._recording: Final = self._members.record(sink, "real members")
-        self._answers: dict[tuple[str, NodeId], str] = {}  # The last answer of each member to each question.
-        self._cut_off: NodeId = 0
+        self._scenes: Final = SceneRecorder("sides")
+        self._answers: Final[dict[NodeId, dict[str, str]]] = defaultdict(dict)  # The last answers of each member.
+        self._cut: set[Link] = set()
+        self._has_cart = False
+        self._items = 0  # The number of items that the learner has added.
         self.nodes: Final = tuple(range(1, 1 + len(self._members.nodes)))
 
     def __enter__(self) -> RealCluster:
         self._members.start()
         self._recorder = self._recording.__enter__()
         self._recorder.add(Note(self._recorder.clock(), READY))
+        self._capture()
+        self._scenes.end_clip(self._recorder.clock())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -57,44 +65,87 @@ class RealCluster:
         request = etcd.BucketCreateRequest(name=name, type=value_type, replicas=3, read=1, write=1, durable_write=1)
         with Client(self._members.endpoints) as client:
             client.call("/ostraka.v1.Buckets/Create", request, 10.0)
+        self._has_cart |= name == "cart"
 
     def leader(self) -> NodeId:
         return 1 + self._members.nodes.index(self._members.leader())
 
     def cut_off(self, node: NodeId) -> None:
         """Let this member exchange no messages with the others."""
-        self._members.partition([self._members.nodes[node - 1]])
-        self._cut_off = node
+        self._set_cut(Action("disconnect", (node,)).cut_after(self._cut, self.nodes))
 
     def heal(self) -> None:
+        for answers in self._answers.values():
+            answers.pop("eventual stock", None)
+        self._set_cut(set())
         self._members.heal()
-        self._cut_off = 0
+
+    def _set_cut(self, links: set[Link]) -> None:
+        members = self._members.nodes
+        self._members.cut_only([(members[one - 1], members[other - 1]) for one, other in links])
+        self._cut = links
+        self._capture()
+
+    def _down(self) -> list[NodeId]:
+        return [node for node in self.nodes if self._members.nodes[node - 1].pid is None]
 
     def ask(self, node: NodeId, asks: str, call: Callable[[Client], Any]) -> str:
         """Let a client ask one member. Returns the answer, or the name of the error."""
-        timeout = CUT_OFF_TIMEOUT if node == self._cut_off else TIMEOUT
-        with Client([self._members.nodes[node - 1].endpoint], timeout=timeout) as client:
-            self._recorder.observe(client, f"client at n{node}")
+        is_alone = all(other == node or other in self._down() or (node, other) in self._cut for other in self.nodes)
+        name = f"client at n{node}"
+        self._scenes.delivered(name, f"n{node}", Label(asks))
+        self._capture()
+        endpoint = self._members.nodes[node - 1].endpoint
+        with Client([endpoint], timeout=CUT_OFF_TIMEOUT if is_alone else TIMEOUT) as client:
+            self._recorder.observe(client, name)
             try:
-                answer = _words(call(client))
+                answer, ok = _words(call(client)), True
             except OstrakaError as error:
-                answer = type(error).__name__
-        self._answers[asks, node] = answer
+                answer, ok = type(error).__name__, False
+        verb, _, what = asks.partition(" ")
+        if verb == "get":
+            self._answers[node][what] = answer if ok else "refused"
+        self._scenes.delivered(f"n{node}", name, Label(f"{what if verb == 'get' else verb}:", answer, ok))
+        self._capture()
         return answer
+
+    def _capture(self) -> None:
+        down = self._down()
+        actors = [Actor(f"n{node}", "down" if node in down else "", dict(self._answers[node])) for node in self.nodes]
+        self._scenes.capture(self._recorder.clock(), actors, self._cut)
+
+    def actions(self) -> list[Action]:
+        return possible_actions(self.nodes, self._down(), self._cut) if self._has_cart else []
+
+    def act(self, action: Action) -> None:
+        """Take the action. Then read the stock and the cart at each running member, or at the chosen one."""
+        self._set_cut(action.cut_after(self._cut, self.nodes))
+        match action:
+            case Action("crash", (node,)):
+                self._members.kill(self._members.nodes[node - 1])
+            case Action("restart", (node,)):
+                self._members.launch(self._members.nodes[node - 1])
+            case Action("write at", (node,)):
+                self._items += 1
+                self.ask(node, f"add item {self._items}", partial(_add, f"item {self._items}"))
+            case _:
+                pass
+        time.sleep(ACTION_TIME)
+        self._answers.clear()
+        for node in action.nodes if action.verb == "read at" else self.nodes:
+            if node not in self._down():
+                self.ask(node, "get stock", _get_stock)
+                self.ask(node, "get cart", _read_cart)
 
     def explain(
         self, text: str, look_at: str, function: Callable[..., Any] | None = None, paper: str = "", node: NodeId = 0
     ) -> Step:
-        """Explain what has just happened, with the answers since the last step."""
+        """Explain what has just happened, with the last answers of the members."""
         now = self._recorder.clock()
         self._recorder.flush(now)
         explained = explained_at(now, text, look_at, function, paper, node)
         self._sink(explained)
-        asked = list(dict.fromkeys([asks for asks, _ in self._answers]))
-        rows: list[Row] = [("asked", *(f"n{node}" for node in self.nodes))]
-        rows += [(asks, *(self._answers.get((asks, node), "") for node in self.nodes)) for asks in asked]
-        self._answers.clear()
-        return Step(explained, rows)
+        return Step(explained, list(self._scenes.actors.values()), self._scenes.end_clip(now), self)
 
     def violated(self, what: str, rule: str) -> Violation:
         """The error for an answer that breaks a rule."""
@@ -121,11 +172,11 @@ def play(sink: Sink) -> Iterator[Step]:
     """A shop during a network partition."""
     with RealCluster(sink) as cluster:
         cluster.create_bucket("cart", "set")
-        alone = next(node for node in cluster.nodes if node != cluster.leader())
-        near = next(node for node in cluster.nodes if node != alone)
+        alone, near = (3, 1) if cluster.leader() == 1 else (1, 3)
         for node in (alone, near):
             cluster.ask(node, "put stock=1", partial(_put_stock, "1"))
-            cluster.ask(node, "read the cart", _read_cart)
+            cluster.ask(node, "get stock", _get_stock)
+            cluster.ask(node, "get cart", _read_cart)
         yield cluster.explain(
             "Three members in real processes store the data of a shop. The stock is in the default keyspace, where "
             "each answer needs a majority. The carts are in a bucket, which each member can serve alone. The network "
@@ -156,11 +207,11 @@ def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterat
         paper=GILBERT_LYNCH,
         node=alone,
     )
-    cluster.ask(alone, "add to the cart", lambda client: client.bucket("cart").set("ada").add(f"from n{alone}"))
-    cluster.ask(near, "add to the cart", lambda client: client.bucket("cart").set("ada").add(f"from n{near}"))
-    carts = {cluster.ask(node, "read the cart", _read_cart) for node in (alone, near)}
-    assert carts == {f"from n{alone}", f"from n{near}"}, carts
-    old = cluster.ask(alone, "get stock, eventual", lambda client: client.get("stock", consistency="eventual"))
+    cluster.ask(alone, "add book", partial(_add, "book"))
+    cluster.ask(near, "add tea", partial(_add, "tea"))
+    carts = {cluster.ask(node, "get cart", _read_cart) for node in (alone, near)}
+    assert carts == {"book", "tea"}, carts
+    old = cluster.ask(alone, "get eventual stock", lambda client: client.get("stock", consistency="eventual"))
     yield cluster.explain(
         "Ada adds an item to her cart on each side. Both sides answer at once, and each side shows only its own item. "
         "These answers are not linearizable, but for a cart they are better than no answer. You can also choose for "
@@ -175,7 +226,7 @@ def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterat
 def _merge(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
     """The partition ends, and both sides merge their data."""
     cluster.heal()
-    _await_equal(cluster, (alone, near), "read the cart", _read_cart)
+    _await_equal(cluster, (alone, near), "get cart", _read_cart)
     cluster.ask(alone, "get stock", _get_stock)
     yield cluster.explain(
         f"The network works again. The members compare their carts, and merge them, so no item is lost. n{alone} has "
@@ -205,12 +256,13 @@ def _play_last_writer_wins(sink: Sink) -> Iterator[Step]:
     """A client on each side writes the same register, and the later write replaces the other one."""
     with RealCluster(sink) as cluster:
         cluster.create_bucket("titles", "last-writer-wins-register")
-        alone, near, _ = cluster.nodes
+        alone, _, near = cluster.nodes
         for node in (alone, near):
-            cluster.ask(node, "read the title", _read_title)  # Until a member has answered, it may not know the bucket.
+            cluster.ask(node, "get title", _read_title)  # Until a member has answered, it may not know the bucket.
         cluster.cut_off(alone)
         for node in (alone, near):
-            cluster.ask(node, "write the title", partial(_write_title, f"by n{node}"))
+            cluster.ask(node, f"put title=by n{node}", partial(_write_title, f"by n{node}"))
+            cluster.ask(node, "get title", _read_title)
         yield cluster.explain(
             "During a network partition, a client on each side writes the title of the same book. Both get the answer: "
             "done.",
@@ -219,7 +271,7 @@ def _play_last_writer_wins(sink: Sink) -> Iterator[Step]:
             paper="docs/buckets.md",
         )
         cluster.heal()
-        title = _await_equal(cluster, (alone, near), "read the title", _read_title)
+        title = _await_equal(cluster, (alone, near), "get title", _read_title)
         lost = {f"by n{alone}", f"by n{near}"} - {title}
         if lost:
             raise cluster.violated(
@@ -234,6 +286,11 @@ def _put_stock(stock: str, client: Client) -> str:
 
 def _get_stock(client: Client) -> object:
     return client.get("stock")
+
+
+def _add(item: str, client: Client) -> str:
+    client.bucket("cart").set("ada").add(item)
+    return "done"
 
 
 def _read_cart(client: Client) -> object:
@@ -252,8 +309,7 @@ def _write_title(title: str, client: Client) -> str:
 LAB = Lab(
     "The CAP theorem: consistency or availability during a partition",
     "The CAP theorem says that during a network partition, a system can't be both consistent and available. This lab "
-    "starts three real members, disconnects one of them, and sends requests to both sides. The start takes some "
-    "seconds.",
+    "starts three real members, disconnects one of them, and sends requests to both sides.",
     frozenset(),
     play,
     (
@@ -270,4 +326,5 @@ LAB = Lab(
             "docs/buckets.md",
         ),
     ),
+    is_simulated=False,
 )

@@ -22,6 +22,7 @@ from ostraka.node.reads.levels import LeveledReads
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
+LEARNER: Final = "you"  # The client of the learner's own requests.
 Answer = Callable[[Any, OstrakaError | None], None]
 
 
@@ -82,6 +83,14 @@ class Clients:
         self._send(call, node, f"get {key}, {level}", read)
         return call
 
+    def write_for_learner(self, node: NodeId) -> None:
+        """Write a value that no earlier call has written."""
+        earlier = sum(each.client == LEARNER and not each.is_read for each in self._calls)
+        self.put(node, "x", str(earlier + 1), LEARNER)
+
+    def read_for_learner(self, node: NodeId) -> None:
+        self.get(node, "x", LEARNER, Consistency.LINEARIZABLE, 0)
+
     def _position(self) -> int:
         """The position of the next call or answer. Several may happen at the same virtual time."""
         self._positions += 1
@@ -98,8 +107,8 @@ class Clients:
                 return
             self._revisions[call.client] = max(self._revisions[call.client], reply.revision)
             if call.is_read:
-                call.value = reply.kvs[0].value.decode() if reply.kvs else "nothing"
-            trace.answered(number, f"{call.key}={call.value}" if call.is_read else "done")
+                call.value = reply.kvs[0].value.decode() if reply.kvs else None
+            trace.answered(number, f"{call.key}={call.value or 'nothing'}" if call.is_read else "done")
 
         group = self._world.members[node].group
         assert group is not None, f"n{node} is down"
@@ -134,13 +143,14 @@ class Clients:
         """The answers are linearizable: one order of all calls explains them."""
         calls = [each for each in self._calls if each.level is Consistency.LINEARIZABLE]
         names = sorted({each.client for each in calls})
-        verdict = check([_operation(each, names.index(each.client)) for each in calls])
-        assert verdict.holds, str(verdict)
+        for key in sorted({each.key for each in calls}):
+            verdict = check([_operation(each, names.index(each.client)) for each in calls if each.key == key])
+            assert verdict.holds, str(verdict)
 
 
 def _operation(call: Call, process: int) -> Operation:
     outcome = Type.OK if call.done else Type.INFO
     answered = call.answered if call.done else None
     if call.is_read:
-        return Operation(process, "read", None, call.value if call.done else None, call.called, answered, outcome)
+        return Operation(process, "read", None, call.value, call.called, answered, outcome)
     return Operation(process, "write", call.value, None, call.called, answered, outcome)

@@ -21,7 +21,7 @@ MAX_STALENESS: Final = 300 * MILLISECOND
 
 def play(sink: Sink) -> Iterator[Step]:
     """Ada writes, and Ada and Bob read at a member that lacks the write."""
-    cluster = SimulatedCluster(sink)
+    cluster = SimulatedCluster(sink, subject="reads")
     leader = cluster.settle()
     far = cluster.others(leader)[1]
     yield from _cut_off(cluster, leader, far)
@@ -35,14 +35,17 @@ def _cut_off(cluster: SimulatedCluster, leader: NodeId, far: NodeId) -> Iterator
     cluster.until(lambda: cluster.applied(far) == cluster.applied(leader))
     read = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED, max_staleness=MAX_STALENESS)
     cluster.until(lambda: read.done)
+    cluster.skip()
     cluster.write_without([far], "x", "new", client="Ada")
+    cluster.until(lambda: all(cluster.applied(node) == cluster.applied(leader) for node in cluster.others(far)))
     yield cluster.explain(
         f"At first, all members had x=old. Then n{far} was disconnected, and Ada wrote x=new on the other side. All "
         f"following reads go to n{far}, which does not have this write.",
-        look_at=f"the log of n{far}.",
+        look_at=f"the value that n{far} has.",
         function=LeveledReads.wait,
         paper="docs/consistency.md",
         node=far,
+        messages=["Append"],
     )
 
 
@@ -102,6 +105,7 @@ def _read_when_old(cluster: SimulatedCluster, far: NodeId) -> Iterator[Step]:
         function=LeveledReads.wait,
         paper="docs/consistency.md",
         node=far,
+        messages=["Append"],
     )
 
 
@@ -118,7 +122,7 @@ def _without_quorum() -> AbstractContextManager[object]:
 
 def _play_stale_read(sink: Sink) -> Iterator[Step]:
     """A disconnected member answers a linearizable read."""
-    cluster = SimulatedCluster(sink)
+    cluster = SimulatedCluster(sink, subject="reads")
     leader = cluster.settle()
     far = cluster.others(leader)[1]
     yield from _cut_off(cluster, leader, far)
@@ -127,7 +131,7 @@ def _play_stale_read(sink: Sink) -> Iterator[Step]:
     yield cluster.explain(
         f"Carol requests a linearizable read from n{far}. n{far} does not ask a majority, and answers from its own "
         f"data: x={read.value}.",
-        look_at="the order of the calls: Ada's write had ended before Carol's read began.",
+        look_at="the answer to Carol: Ada's write had ended before this read began.",
         function=reads.confirm,
         paper="Raft §8",
         node=far,
@@ -153,6 +157,7 @@ LAB = Lab(
             "No. Carol's read began after Ada's write had ended, so it must come later in every order, and must return "
             "the new value.",
             "Herlihy and Wing, Linearizability",
+            at_any_step=True,
         ),
     ),
 )

@@ -12,15 +12,16 @@ from ostraka.consensus.raft.messages import RequestVote
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
-from ostraka.labs.members import names
+from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.simulation.tools.trace import Sink
 
 
 def play(sink: Sink) -> Iterator[Step]:
     """A first election, a crash of the leader, and its return."""
-    cluster = SimulatedCluster(sink)
+    cluster = SimulatedCluster(sink, subject="election")
     cluster.until(lambda: all(map(cluster.replica, cluster.nodes)))
+    cluster.run_for(MILLISECOND)
     yield cluster.explain(
         "Three members have started. There is no leader yet, so all are followers. Each follower waits for a message "
         "from a leader. Its timeout is random: here between 150 and 300 ms, and less right after a start.",
@@ -46,7 +47,7 @@ def play(sink: Sink) -> Iterator[Step]:
 
 def _elect(cluster: SimulatedCluster, candidate: NodeId) -> Iterator[Step]:
     """The election of this pre-candidate."""
-    cluster.until(lambda: cluster.in_role("candidate"))
+    cluster.until_sent("RequestVote")
     yield cluster.explain(
         f"The others agree, so n{candidate} starts an election. It begins term 1, votes for itself, and asks the "
         "others for their votes. A term is the number of an election. Each term has at most one leader.",
@@ -56,21 +57,21 @@ def _elect(cluster: SimulatedCluster, candidate: NodeId) -> Iterator[Step]:
         node=candidate,
     )
     voters = cluster.others(candidate)
-    cluster.until(lambda: any(cluster.replica(node).voted_for == candidate for node in voters))
-    voter = next(node for node in voters if cluster.replica(node).voted_for == candidate)
+    cluster.until_sent("Vote")
+    voted = [node for node in voters if cluster.replica(node).voted_for == candidate]
     yield cluster.explain(
-        f"n{voter} votes for n{candidate}. A member has one vote in each term. It writes the vote to its disk before "
-        "it answers, so it can't vote a second time after a crash.",
-        look_at=f"the vote of n{voter}.",
+        f"n{candidate} gets the vote of {names(voted)}. A member has one vote in each term. It writes the vote to its "
+        "disk before it answers, so it can't vote a second time after a crash.",
+        look_at="the votes.",
         function=election.on_request_vote,
         paper="Raft §5.2",
-        node=voter,
+        node=candidate,
     )
     cluster.until(cluster.leader)
     yield cluster.explain(
-        f"n{candidate} has two of three votes. That is a majority, so it leads term 1. A second leader in this term is "
+        f"n{candidate} needs two of three votes, a majority. So it now leads term 1. A second leader in this term is "
         "impossible: two majorities always share a member, and that member has only one vote.",
-        look_at="the messages: a vote that arrives later changes nothing.",
+        look_at=f"the role of n{candidate}.",
         function=election.become_leader,
         paper="Raft §5.2, Figure 3: Election Safety",
         node=candidate,
@@ -80,20 +81,21 @@ def _elect(cluster: SimulatedCluster, candidate: NodeId) -> Iterator[Step]:
 def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
     """The leader crashes, another member replaces it, and the old leader returns."""
     followers = cluster.others(old)
-    cluster.until(lambda: all(cluster.replica(node).leader == old for node in followers))
+    cluster.run_for(160 * MILLISECOND)
     yield cluster.explain(
         f"n{old} sends a message to each follower at short intervals, even if there are no new entries. Each of these "
         "heartbeats restarts the follower's timeout. So no follower starts an election while the leader works.",
-        look_at=f"the roles: {names(followers)} follow n{old}.",
+        look_at=f"the heartbeats: {names(followers)} stay followers.",
         function=replication.on_append,
         paper="Raft §5.2",
         node=old,
+        messages=["Heartbeat"],
     )
-    cluster.run_for(200 * MILLISECOND)
     cluster.crash(old)
+    cluster.run_for(90 * MILLISECOND)
     yield cluster.explain(
         f"n{old} crashes. The others are not notified. They can't distinguish a crashed leader from a slow network, so "
-        "they wait for the next heartbeat.",
+        "they wait for the next heartbeat, while their timers run down.",
         look_at=f"the roles: {names(followers)} are still followers of term 1.",
         function=election.has_live_leader,
         paper="Raft §5.2",
@@ -109,6 +111,8 @@ def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
         paper="Raft §5.2",
         node=new,
     )
+    cluster.run_for(20 * MILLISECOND)
+    cluster.skip()
     cluster.restart(old)
     cluster.until(lambda: cluster.replica(old).leader == new)
     yield cluster.explain(
@@ -119,6 +123,7 @@ def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
         function=on_higher_term,
         paper="Raft §5.1",
         node=old,
+        messages=["Heartbeat", "Append"],
     )
 
 
@@ -137,7 +142,7 @@ def _without_single_vote() -> AbstractContextManager[object]:
 
 def _play_two_candidates(sink: Sink) -> Iterator[Step]:
     """Two members start an election at about the same time. With this seed, the run is one of the shortest."""
-    cluster = SimulatedCluster(sink, seed=130)
+    cluster = SimulatedCluster(sink, seed=130, subject="election")
     cluster.world.network.faults.delay = 20 * MILLISECOND
     cluster.until(lambda: len(cluster.all_in_role("candidate")) == 2)
     candidates = cluster.all_in_role("candidate")
@@ -164,8 +169,8 @@ def _play_two_candidates(sink: Sink) -> Iterator[Step]:
 LAB = Lab(
     "Leader election",
     "In Raft, one member is the leader, and decides the order of all writes. This lab shows how the members elect a "
-    "leader, and how they replace it after a crash. In messages and logs, 2.5 means index 5 of term 2.",
-    frozenset({"AskPreVote", "PreVote", "RequestVote", "Vote"}),
+    "leader, and how they replace it after a crash.",
+    frozenset({"AskPreVote", "PreVote", "RequestVote", "Vote", "Heartbeat"}),
     play,
     (
         Exercise(
@@ -178,6 +183,7 @@ LAB = Lab(
             "Both candidates get a majority, so both lead the same term. Each of them would accept writes that the "
             "other one doesn't have.",
             "Raft §5.2",
+            at_any_step=True,
         ),
     ),
 )

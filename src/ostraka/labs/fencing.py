@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from ostraka.client import AsyncClient, lease, locks
 from ostraka.labs.lesson import Exercise, SimulatedCluster, Step
-from ostraka.labs.members import Row
+from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
 from ostraka.model.ids import SECOND, Dice
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools.trace import Sink
@@ -31,12 +31,16 @@ class Workers(Programs):
         self.file: Final = Resource()
         self.tokens: Final[dict[int, int]] = {}  # The fencing token that each worker has got.
         self.writes: Final[list[int]] = []  # The workers whose reports the file has accepted, in order.
+        self._paused = 0
+        self._messages: Final[list[tuple[str, str, Label]]] = []
 
     async def program(self, client: AsyncClient, number: int) -> None:
         async with client.lock("report", ttl=TTL) as lock:
             self.tokens[number] = lock.token
+            self._messages.append(("lock", f"worker {number}", Label("Granted", f"token {lock.token}")))
             await asyncio.sleep(0.05)  # The worker computes its report.
             accepted = self.file.write(lock.token)
+            self._messages.append((f"worker {number}", "file", Label("Write", f"token {lock.token}")))
             self.world.note(
                 f"worker {number} writes its report with token {lock.token}: {'accepted' if accepted else 'refused'}"
             )
@@ -45,6 +49,7 @@ class Workers(Programs):
         await asyncio.sleep(3600)
 
     def stand_still(self, worker: int) -> None:
+        self._paused = worker
         self._running[worker].pause(3 * TTL * SECOND)
 
     def verdict(self) -> None:
@@ -52,14 +57,19 @@ class Workers(Programs):
         newest = max(self.tokens, key=self.tokens.__getitem__)
         assert self.writes[-1] == newest, f"worker {self.writes[-1]} has overwritten the report of worker {newest}"
 
-    def table(self) -> list[Row]:
-        rows = [(f"worker {number}", str(self.tokens.get(number, "–"))) for number in (1, 2)]
-        return [("", "token"), *rows, ("file has the report of", f"worker {self.writes[-1]}" if self.writes else "–")]
+    def actors(self, scenes: SceneRecorder) -> list[Actor]:
+        while self._messages:
+            scenes.delivered(*self._messages.pop(0))
+        actors = [Actor("lock", "", {"last holder": f"worker {[*self.tokens][-1]}" if self.tokens else "–"}, "thing")]
+        for number in (1, 2):
+            state = "paused" if number == self._paused and number not in self.writes else "running"
+            actors.append(Actor(f"worker {number}", state, {"token": str(self.tokens.get(number, "–"))}, "thing"))
+        return [*actors, Actor("file", "", {"report of": f"worker {self.writes[-1]}" if self.writes else "–"}, "thing")]
 
 
 def _play(sink: Sink) -> Iterator[Step]:
     """A worker is paused while it holds the lock, and continues after another worker has got the lock."""
-    cluster = SimulatedCluster(sink, workload=Workers)
+    cluster = SimulatedCluster(sink, workload=Workers, subject="lock")
     workers = cluster.world.workload
     assert isinstance(workers, Workers)
     cluster.until(lambda: workers.tokens)

@@ -8,28 +8,36 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
+from zlib import crc32
 
 from ostraka.consensus.raft import RAFT
+from ostraka.labs.actions import Action, possible_actions
 from ostraka.labs.clients import Call, Clients
-from ostraka.labs.members import Row, content_of, describe, entries_of
+from ostraka.labs.picture.labels import Labels
+from ostraka.labs.picture.members import MemberStates, content_of, entries_of
+from ostraka.labs.picture.scenes import Actor, Clip, SceneRecorder, Subject
 from ostraka.model.consistency import Consistency
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, Instant, NodeId, Position
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.tools.trace import Explained, Sink, Violated
+from ostraka.simulation.tools.trace import Answered, Arrived, Called, Event, Explained, Link, Lost, Sent, Sink, Violated
 from ostraka.simulation.workloads.registers import Workload
 
 STEP_TIMEOUT: Final[Duration] = 10 * SECOND  # Maximum virtual time until the next event that a lab waits for.
+ACTION_TIME: Final[Duration] = 500 * MILLISECOND  # Virtual time for which a cluster runs after a learner's action.
 READY: Final = "The cluster is ready."  # The terminal does not show the events before this note.
 SETTINGS: Final = Settings(heartbeat=50 * MILLISECOND, election_timeout=150 * MILLISECOND)
 
 
 class Step(NamedTuple):
-    """One step of a lab: an explanation, and the members' state at this moment."""
+    """One step of a lab: an explanation, the state at this moment, and the way to it."""
 
     explained: Explained
-    members: Sequence[Row]  # The first row has the names of the columns.
+    actors: Sequence[Actor]
+    clip: Clip
+    cluster: LabCluster  # It is in this step's state until the lab continues.
+    messages: Collection[str] | None = None  # The messages that the picture shows. None: those of the lab.
 
 
 Play = Callable[[Sink], Iterator[Step]]
@@ -47,6 +55,7 @@ class Exercise(NamedTuple):
     answer: str
     paper: str
     messages: frozenset[str] | None = None  # The messages that matter. None: those of the lab.
+    at_any_step: bool = False  # The learner can also remove the rule from the running cluster of the lab.
 
     def steps(self, sink: Sink) -> Iterator[Step]:
         """Run the exercise. The last step explains the violation."""
@@ -67,6 +76,7 @@ class Lab(NamedTuple):
     messages: frozenset[str]  # The messages that matter here. The terminal shows no others.
     play: Play
     exercises: tuple[Exercise, ...] = ()
+    is_simulated: bool = True  # False: it runs real processes, so no two runs are the same.
 
 
 def explained_at(
@@ -80,18 +90,32 @@ def explained_at(
     return Explained(now, f"{text} Look at {look_at}" if look_at else text, node, name, paper)
 
 
-class Explains(Protocol):
+class LabCluster(Protocol):
     """A cluster that a lab runs: a simulated or a real one."""
 
     def explain(
         self, text: str, look_at: str, function: Callable[..., Any] | None = None, paper: str = "", node: NodeId = 0
     ) -> Step: ...
 
+    def actions(self) -> list[Action]:
+        """The actions that the learner can take now."""
+
+    def act(self, action: Action) -> None:
+        """Take one of these actions, and let the cluster react. Raises Violation if a check fails."""
+
+
+@runtime_checkable
+class HasActors(Protocol):
+    """A workload with its own picture, which a lab shows instead of the members' logs."""
+
+    def actors(self, scenes: SceneRecorder) -> list[Actor]:
+        """The present state. Also adds the workload's messages since the last call to the scenes."""
+
 
 class Violation(Exception):
     """Raised when a check has failed. The message names the check, and the rule that it checks."""
 
-    def __init__(self, cluster: Explains, check: str, rule: str) -> None:
+    def __init__(self, cluster: LabCluster, check: str, rule: str) -> None:
         super().__init__(f'The check "{check}" has failed. Its rule: {rule}')
         self.cluster: Final = cluster
 
@@ -117,25 +141,49 @@ class SimulatedCluster:
         seed: int = 1,
         settings: Settings = SETTINGS,
         workload: Callable[[World, Dice], Workload] = Clients,
+        subject: Subject = "logs",
     ) -> None:
+        self._sink: Final = sink
+        self._scenes: Final = SceneRecorder(subject)
+        self._labels: Final = Labels(about_logs=subject == "logs")
+        self._contents: Final[dict[int, object]] = {}  # The sent messages, by their checksums in the trace.
+        self._in_flight: Final[dict[int, object]] = {}  # The same by their ids, until they arrive.
         self.world: Final = _World(
-            seed, consensus=engine, nodes=nodes, faults=(), workload=workload, sink=sink, settings=settings
+            seed, consensus=engine, nodes=nodes, faults=(), workload=workload, sink=self._record, settings=settings
         )
         # Don't check each sent message. Otherwise, an exercise would end before its consequence is visible.
         self.world.network.on_send = lambda sender, to, frame: None
         self.nodes: Final = tuple(self.world.nodes)
         self._cut: set[tuple[NodeId, NodeId]] = set()
+        self._members: Final = MemberStates(self.world, subject)
+        self._pictured: Final = self.world.workload if isinstance(self.world.workload, HasActors) else None
+        self.world.network.add_rewrite(self._keep_content)  # It sees a frame after a traitor has changed it.
         self.world.start()
+        self.skip()
 
     def until(self, condition: Callable[[], Any]) -> None:
         """Run until the condition holds. Raises Violation if a check of the simulator fails."""
+
+        def has_happened() -> bool:
+            self._capture()
+            return bool(condition())
+
         with self._checks():
-            happened = self.world.run_until(lambda: bool(condition()), STEP_TIMEOUT)
+            happened = self.world.run_until(has_happened, STEP_TIMEOUT)
         if not happened:
             raise TimeoutError(
                 f"the lab ended, because its next event did not happen within {STEP_TIMEOUT // SECOND} virtual "
                 "seconds: this is a fault of the lab; please report it"
             )
+
+    def until_sent(self, name: str, arrived: int = 0) -> None:
+        """Run until this step has a message with this name, and this number of them have arrived."""
+
+        def is_sent() -> bool:
+            flights = [each for each in self._scenes.flights if each.label.name == name and not each.lost]
+            return bool(flights) and sum(each.end is not None for each in flights) >= arrived
+
+        self.until(is_sent)
 
     def check_answers(self) -> None:
         """Let the workload check the answers that its clients have got. Raises Violation if they are wrong."""
@@ -165,6 +213,7 @@ class SimulatedCluster:
         self.until(self.leader)
         self.run_for(500 * MILLISECOND)
         self.world.note(READY)
+        self.skip()
         return self.leader()
 
     def ignore(self, check: str) -> None:
@@ -182,17 +231,74 @@ class SimulatedCluster:
         function: Callable[..., Any] | None = None,
         paper: str = "",
         node: NodeId = 0,
+        messages: Collection[str] | None = None,
     ) -> Step:
         """Explain what has just happened. `function` implements it, and `paper` is the section that describes it."""
         explained = explained_at(self.world.now, text, look_at, function, paper, node)
         self.world.trace.add(lambda at: explained)
-        return Step(explained, self.table())
+        self._capture()
+        return Step(
+            explained, list(self._scenes.actors.values()), self._scenes.end_clip(self.world.now), self, messages
+        )
+
+    # The picture.
+
+    def skip(self) -> None:
+        """Leave the events since the last step out of the picture."""
+        self._capture()
+        self._scenes.end_clip(self.world.now)
+
+    def shown(self, node: NodeId) -> Actor:
+        """The state of a member in the picture."""
+        return self._scenes.actors[f"n{node}"]
+
+    def _capture(self) -> None:
+        actors = self._members.actors() if self._pictured is None else self._pictured.actors(self._scenes)
+        self._scenes.capture(self.world.now, actors, self._cut)
+
+    def _keep_content(self, link: Link, frame: bytes) -> Sequence[bytes]:
+        if self._pictured is None:
+            self._contents[crc32(frame)] = self.world.trace.content_of(frame)
+        return (frame,)
+
+    def _record(self, event: Event) -> None:
+        self._sink(event)
+        match event:
+            case Sent():
+                message = self._in_flight[event.id] = self._contents.get(event.crc)
+                if label := self._labels.of((event.sender, event.to), message):
+                    self._scenes.sent(event.id, f"n{event.sender}", f"n{event.to}", label)
+            case Arrived():
+                self._members.arrived(event.sender, event.to, self._in_flight.pop(event.id))
+                self._scenes.ended(event.id, lost=False)
+            case Lost():
+                self._scenes.ended(event.id, lost=True)
+            case Called() | Answered() if isinstance(self.world.workload, Clients):
+                self._scenes.add_client_event(event)
+            case _:
+                pass
+
+    # The learner's actions.
+
+    def actions(self) -> list[Action]:
+        if not isinstance(self.world.workload, Clients):
+            return []
+        return possible_actions(self.nodes, [node for node in self.nodes if not self.replica(node)], self._cut)
+
+    def act(self, action: Action) -> None:
+        self._set_cut(action.cut_after(self._cut, self.nodes))
+        on_member: dict[str, Callable[[NodeId], None]] = {
+            "crash": self.crash,
+            "restart": self.restart,
+            "write at": self.clients.write_for_learner,
+            "read at": self.clients.read_for_learner,
+        }
+        if action.verb in on_member:
+            on_member[action.verb](*action.nodes)
+        self.run_for(ACTION_TIME)
+        self.check_answers()
 
     # The members.
-
-    def table(self) -> list[Row]:
-        """The state of the members, as a table for the learner."""
-        return describe(self.world)
 
     def replica(self, node: NodeId) -> Any:
         """The engine's replica on this member. None: the member is down."""
@@ -225,6 +331,7 @@ class SimulatedCluster:
         """Crash this member. It stays down until `restart`."""
         self.world.down |= {node}
         self.world.crash(node)
+        self._capture()
 
     def restart(self, node: NodeId) -> None:
         """Start a crashed member, and run until it has read its log."""
@@ -240,7 +347,9 @@ class SimulatedCluster:
     def connect_only(self, *nodes: NodeId) -> None:
         """Let only these members exchange messages."""
         links = {(one, other) for one in self.nodes for other in self.nodes if one != other}
-        wanted = {link for link in links if not set(link) <= set(nodes)}
+        self._set_cut({link for link in links if not set(link) <= set(nodes)})
+
+    def _set_cut(self, wanted: set[Link]) -> None:
         self.world.network.heal(self._cut - wanted)
         self.world.network.cut(sorted(wanted - self._cut))
         self._cut = wanted

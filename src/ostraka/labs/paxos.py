@@ -11,7 +11,7 @@ import msgspec
 from ostraka.consensus.multipaxos import MULTIPAXOS, election, proposals, replication
 from ostraka.consensus.multipaxos.messages import NONE, HardState
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
-from ostraka.labs.members import names
+from ostraka.labs.picture.members import names
 from ostraka.model.effects import Record
 from ostraka.model.engine import Engine
 from ostraka.model.ids import MILLISECOND, NodeId
@@ -29,7 +29,7 @@ def play(sink: Sink) -> Iterator[Step]:
 
 def _prepare(cluster: SimulatedCluster) -> Iterator[Step]:
     """Phase 1: a member prepares a ballot."""
-    cluster.until(lambda: cluster.in_role("candidate"))
+    cluster.until_sent("Prepare")
     proposer = cluster.in_role("candidate")
     yield cluster.explain(
         f"Paxos has two phases. Phase 1 begins: n{proposer} prepares the ballot 1.{proposer}. A ballot consists of a "
@@ -42,15 +42,15 @@ def _prepare(cluster: SimulatedCluster) -> Iterator[Step]:
     )
     others = cluster.others(proposer)
     ballot = cluster.replica(proposer).promised
-    cluster.until(lambda: any(cluster.replica(node).promised == ballot for node in others))
-    acceptor = next(node for node in others if cluster.replica(node).promised == ballot)
+    cluster.until_sent("Promise")
+    acceptors = [node for node in others if cluster.replica(node).promised == ballot]
     yield cluster.explain(
-        f"n{acceptor} promises to accept no proposal with a lower ballot. It writes this promise to its disk before it "
-        "answers. The answer also contains the values that it has accepted so far: here, there are none.",
-        look_at=f"the promise of n{acceptor}.",
+        "A member that gets the request promises to accept no proposal with a lower ballot. It writes this promise to "
+        "its disk before it answers. The answer also contains the values that it has accepted so far: here, none.",
+        look_at=f"the promise of {names(acceptors)}.",
         function=election.on_prepare,
         paper="Paxos Made Simple §2.2, phase 1b",
-        node=acceptor,
+        node=proposer,
     )
     cluster.until(cluster.leader)
     yield cluster.explain(
@@ -60,6 +60,7 @@ def _prepare(cluster: SimulatedCluster) -> Iterator[Step]:
         function=election.lead_if_promised,
         paper="Paxos Made Simple §3",
         node=proposer,
+        messages=["Promise"],
     )
 
 
@@ -90,6 +91,7 @@ def _accept(cluster: SimulatedCluster, leader: NodeId) -> Iterator[Step]:
 def _finish(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
     """A leader crashes during phase 2, and the next one proposes the same value again."""
     cluster.run_for(100 * MILLISECOND)
+    cluster.skip()
     keeper, newcomer = cluster.others(old)
     cluster.connect_only(old, keeper)
     cluster.put(old, "y", "b")
@@ -113,9 +115,9 @@ def _finish(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
     new = cluster.leader()
     cluster.until(lambda: cluster.position(newcomer, "y=b"))
     yield cluster.explain(
-        f"n{new} prepares a higher ballot. {names([keeper])} promises it, and reports y=b. So n{new} must propose y=b "
-        "again in the same slot, and not another value. If y=b was chosen before, it stays chosen. If not, it may be "
-        "chosen now.",
+        f"n{keeper} restarts, and still has y=b on its disk. n{new} prepares a higher ballot. n{keeper} promises it, "
+        f"and reports y=b. So n{new} must propose y=b again in the same slot, and not another value. If y=b was chosen "
+        "before, it stays chosen. If not, it may be chosen now.",
         look_at=f"the accepted values of n{newcomer}: y=b has the new ballot.",
         function=election.pmax,
         paper="Paxos Made Simple §2.2: P2c",

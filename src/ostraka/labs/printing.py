@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ostraka.labs.lesson import READY
+from ostraka.labs.picture.scenes import Actor
 from ostraka.model.ids import NodeId
 from ostraka.simulation.tools.trace import (
     Answered,
@@ -25,6 +26,7 @@ from ostraka.simulation.tools.trace import (
     Violated,
 )
 
+SHOWN_ENTRIES: Final = 4  # Only the last entries of a log are shown.
 MAX_LINES: Final = 16  # Maximum lines for one step. If there are more, those in the middle are left out.
 NETWORK: Final = "the network connects: "
 MEMBER_NOTE: Final = re.compile(r"n\d")  # Such notes are lines of a member's own log, which are not shown.
@@ -78,6 +80,18 @@ def lines_of(events: Sequence[Event], first: int, messages: frozenset[str]) -> l
         half = MAX_LINES // 2
         lines[half:-half] = [f"… {len(lines) - MAX_LINES} more"]
     return lines
+
+
+def table_of(actors: Sequence[Actor]) -> list[list[str]]:
+    """One row for each actor that has a state, after a row with the names of the columns."""
+    rows = []
+    for actor in actors:
+        log = ", ".join([f"{each.index} {each.content} ({each.epoch})" for each in actor.log[-SHOWN_ENTRIES:]])
+        if actor.facts:
+            state = {} if actor.role == "down" else {**actor.facts, "log": log}
+            rows.append({"": actor.name, "role" if actor.kind == "member" else "state": actor.role, **state})
+    columns = list(dict.fromkeys([column for row in rows for column, value in row.items() if value]))
+    return [columns, *[[row.get(column, "") for column in columns] for row in rows]]
 
 
 def _sides(nodes: Sequence[NodeId], cut: set[Link]) -> str:

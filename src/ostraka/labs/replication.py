@@ -10,7 +10,7 @@ from ostraka.consensus.quorum import Quorum
 from ostraka.consensus.raft import election, new_entries, replication
 from ostraka.consensus.raft.log import Log
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
-from ostraka.labs.members import names
+from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, Index, NodeId
 from ostraka.simulation.tools.trace import Sink
 
@@ -32,16 +32,16 @@ def _write(cluster: SimulatedCluster, leader: NodeId) -> Iterator[Step]:
     yield cluster.explain(
         f"A client writes x=a. The leader n{leader} appends the write to its log, and sends it to both followers. "
         "It does not answer yet: if it crashed now, the write could be lost.",
-        look_at=f"the logs: only n{leader} has x=a, and it is not committed. (The members' own first entries are "
-        "not shown.)",
+        look_at=f"the logs: only n{leader} has x=a, and it is not committed. (A no-op is the empty entry with "
+        "which a leader begins its term.)",
         function=new_entries.append_batches,
         paper="Raft §5.3",
         node=leader,
     )
     first = cluster.first_with("x=a", followers)
     yield cluster.explain(
-        f"n{first} appends the entry. Before that, it has checked that its own log has the previous entry, whose "
-        "position is in the message as `prev`. So two logs that share an entry are equal up to this entry.",
+        f"n{first} appends the entry. Before that, it has checked that its own log has the leader's previous "
+        "entry. So two logs that share an entry are equal up to this entry.",
         look_at=f"the log of n{first}.",
         function=replication.on_append,
         paper="Raft §5.3, Figure 3: Log Matching",
@@ -51,17 +51,18 @@ def _write(cluster: SimulatedCluster, leader: NodeId) -> Iterator[Step]:
     yield cluster.explain(
         "The entry is on the disks of a majority. So it is committed: it survives the crash of any one member. "
         f"n{leader} executes the entry, and only then answers the client.",
-        look_at="the committed index of each member: the followers don't know yet that the entry is committed.",
+        look_at="the commit index of each member: the followers don't know yet that the entry is committed.",
         function=replication.committable,
         paper="Raft §5.3",
         node=leader,
     )
     cluster.until(lambda: min(cluster.replica(node).commit for node in followers) == cluster.replica(leader).commit)
     yield cluster.explain(
-        "The next message from the leader contains the committed index. So the followers now execute the entry, too.",
-        look_at="the committed index: it is the same on all members.",
+        "The next message from the leader contains the commit index. So the followers now execute the entry, too.",
+        look_at="the commit index: it is the same on all members.",
         function=replication.learn_commit,
         paper="Raft §5.3",
+        messages=["Heartbeat"],
     )
 
 
@@ -92,6 +93,7 @@ def _catch_up(cluster: SimulatedCluster, leader: NodeId) -> Iterator[Step]:
 def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
     """The leader is disconnected, and its last write is replaced."""
     cluster.run_for(100 * MILLISECOND)
+    cluster.skip()
     others = cluster.others(old)
     cluster.connect_only(*others)
     lost = cluster.put(old, "z", "lost")
@@ -109,11 +111,12 @@ def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
     cluster.write(new, "z", "kept")
     yield cluster.explain(
         f"The other two have elected n{new}. A client writes z=kept there, and this write is committed. "
-        f"At the same index, the log of n{old} has another entry.",
+        f"At the same index, the log of n{old} has another entry. Its client is told that the outcome is unknown.",
         look_at="the logs: they differ after the last committed entry.",
         function=election.become_leader,
         paper="Raft §5.3, Figure 7",
         node=new,
+        messages=["Append", "Appended"],
     )
     cluster.connect_all()
     cluster.until(lambda: cluster.position(old, "z=kept"))
@@ -121,7 +124,7 @@ def _replace(cluster: SimulatedCluster, old: NodeId) -> Iterator[Step]:
     yield cluster.explain(
         f"The network works again. n{old} follows n{new}, and replaces its own last entry with the leader's entries. "
         "z=lost is gone. This is allowed, because its client got no successful answer.",
-        look_at=f"the log of n{old}, and the answer to its client: the outcome is unknown, not a success.",
+        look_at=f"the log of n{old}.",
         function=replication.append_missing,
         paper="Raft §5.3",
         node=old,
@@ -161,7 +164,7 @@ def _play_one_copy(sink: Sink) -> Iterator[Step]:
 LAB = Lab(
     "Log replication",
     "The leader appends each write to its log, and copies the log to the other members. This lab follows one write, "
-    "and then shows writes during a network partition. In messages and logs, 2.5 means index 5 of term 2.",
+    "and then shows writes during a network partition.",
     frozenset({"Append", "Appended"}),
     play,
     (
@@ -175,6 +178,8 @@ LAB = Lab(
             "Yes. The others have elected a leader that lacks the write. The client was told that x=a is stored, but "
             "the new leader will replace it with other entries.",
             "Raft §5.4.3, Figure 3: Leader Completeness",
+            frozenset({"Append", "RequestVote", "Vote"}),
+            at_any_step=True,
         ),
     ),
 )

@@ -16,7 +16,7 @@ from ostraka.consensus.raft.messages import AskPreVote, RequestVote
 from ostraka.consensus.raft.replica import Replica
 from ostraka.labs import fencing
 from ostraka.labs.lesson import SETTINGS, Exercise, Lab, SimulatedCluster, Step
-from ostraka.labs.members import names
+from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, Index, NodeId
 from ostraka.simulation.tools.trace import Sink
 
@@ -25,6 +25,7 @@ def play(sink: Sink) -> Iterator[Step]:
     """Both rules, one after the other in the same cluster."""
     cluster = _five_members(sink)
     yield from _miss_entry(cluster)
+    yield from _refuse(cluster)
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.connect_all()
@@ -43,8 +44,8 @@ def _miss_entry(cluster: SimulatedCluster) -> Iterator[Step]:
     cluster.write_without(cluster.others(leader, *near), "x", "a")
     cluster.until(lambda: all(cluster.position(node, "x=a") and not cluster.replica(node).saves for node in near))
     yield cluster.explain(
-        f"n{far} was disconnected while a client wrote x=a. The write is on {names([leader, *near])}, which are a "
-        "majority, so it is committed. Therefore each later leader must have it.",
+        f"A client writes x=a while the leader can't reach {names(cluster.others(leader, *near))}. The write is on "
+        f"{names([leader, *near])}, which are a majority, so it is committed. Each later leader must have it.",
         look_at=f"the log of n{far}, which lacks x=a.",
         function=replication.committable,
         paper="Raft §5.4",
@@ -60,22 +61,37 @@ def _miss_entry(cluster: SimulatedCluster) -> Iterator[Step]:
     cluster.until(lambda: far in cluster.all_in_role("pre-candidate"))
     yield cluster.explain(
         f"A power failure stops all members. n{far} restarts first, and then {names(near)}. n{far} asks for votes. Its "
-        "request contains the position of its last entry.",
-        look_at="the logs. In the next messages, `last` is the term and the index of the candidate's last entry.",
+        "request contains the position of its last entry. (After a restart, a member must learn the commit index again.)",
+        look_at="the logs. In the requests, `last` is the term and the index of the candidate's last entry.",
         function=election.start_pre_vote,
+        paper="Raft §5.4.1",
+        node=far,
+        messages=["AskPreVote"],
+    )
+
+
+def _refuse(cluster: SimulatedCluster) -> Iterator[Step]:
+    """The candidate gets no votes, and a member with the write wins."""
+    far = cluster.in_role("pre-candidate")
+    cluster.until_sent("PreVote", arrived=2)
+    yield cluster.explain(
+        f"The other members compare this position with the end of their own logs. The log of n{far} is older, so they "
+        "don't vote for it.",
+        look_at="the two refusals.",
+        function=election.on_ask_pre_vote,
         paper="Raft §5.4.1",
         node=far,
     )
     cluster.until(cluster.leader)
     new = cluster.leader()
     yield cluster.explain(
-        f"The other members compare this position with the end of their own logs. The log of n{far} is older, so they "
-        f"don't vote for it. Then n{new}, whose log is complete, becomes the leader. Every majority contains a member "
-        "that has x=a, and this member votes only for a candidate that has x=a, too.",
-        look_at=f"the refusals (`granted=False`), and the log of the new leader n{new}.",
-        function=election.on_ask_pre_vote,
+        f"Then n{new}, whose log is complete, becomes the leader. Every majority contains a member that has x=a, and "
+        "this member votes only for a candidate that has x=a, too.",
+        look_at=f"the log of the new leader n{new}.",
+        function=election.on_request_vote,
         paper="Raft §5.4.1",
         node=new,
+        messages=["RequestVote", "Vote"],
     )
 
 
@@ -88,7 +104,7 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
     cluster.until(lambda: cluster.position(second, "y=b"))
     cluster.until(lambda: not cluster.replica(second).saves)
     yield cluster.explain(
-        f"The next steps are those of Figure 8 in the Raft paper. A client writes y=b at the leader n{first}. Only "
+        f"All members run again, for Figure 8 of the Raft paper. A client writes y=b at the leader n{first}. Only "
         f"n{second} gets a copy. Two of five members are not a majority, so the write is not committed.",
         look_at="the logs: y=b is on two members.",
         function=replication.committable,
@@ -108,6 +124,7 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
         function=election.become_leader,
         paper="Raft §5.4.2, Figure 8 (b)",
         node=rival,
+        messages=["Vote", "Append"],
     )
     yield from _count_copies(cluster, (first, second, next(each for each in (third, *rest) if each != rival)), rival)
 
@@ -124,7 +141,6 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], rival: N
     position = cluster.position(leader, "y=b")
     assert position is not None, "the leader has copied this entry"
     committed = cluster.replica(leader).commit >= position.index
-    cluster.connect_only()
     yield cluster.explain(
         f"n{first} has restarted, and n{leader} is the leader of a new term. It copies the old entry y=b to n{third}. "
         "So y=b is now on three of five members. "
@@ -133,11 +149,13 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], rival: N
             if committed
             else f"But n{leader} does not treat y=b as committed: it counts copies only for entries of its own term."
         ),
-        look_at=f"the committed index of n{leader}, and the term of y=b.",
+        look_at=f"the commit index of n{leader}, and the term of y=b.",
         function=replication.committable,
         paper="Raft §5.4.2, Figure 8 (c)",
         node=leader,
+        messages=["Append", "Appended"],
     )
+    cluster.connect_only()
     cluster.crash(leader)
     cluster.restart(rival)
     cluster.connect_only(*[node for node in cluster.nodes if node not in (first, second)])
@@ -151,6 +169,7 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], rival: N
         function=replication.append_missing,
         paper="Raft §5.4.2, Figure 8 (d)",
         node=rival,
+        messages=["Vote", "Append"],
     )
 
 
@@ -178,7 +197,9 @@ def _without_own_term() -> AbstractContextManager[object]:
 
 
 def _play_blind_vote(sink: Sink) -> Iterator[Step]:
-    return _miss_entry(SimulatedCluster(sink, seed=47))  # With this seed, the member without the write wins.
+    cluster = SimulatedCluster(sink, seed=47)  # With this seed, the member without the write wins.
+    yield from _miss_entry(cluster)
+    cluster.run_on()
 
 
 def _play_old_entry(sink: Sink) -> Iterator[Step]:
@@ -188,7 +209,7 @@ def _play_old_entry(sink: Sink) -> Iterator[Step]:
 LAB = Lab(
     "Safety: a committed write survives a change of the leader",
     "A new leader may replace entries in the logs of other members. Two rules ensure that it never replaces a "
-    "committed entry. The first rule is about votes, and the second about commits. In messages and logs, 2.5 means "
+    "committed entry. The first rule is about votes, and the second about commits. In messages, 2.5 means "
     "index 5 of term 2.",
     frozenset({"Append", "Appended", "AskPreVote", "PreVote", "RequestVote", "Vote"}),
     play,
@@ -202,6 +223,7 @@ LAB = Lab(
             "No. A member without the write has become the leader. It will replace x=a with its own entries on all "
             "members, although a client was told that x=a is stored.",
             "Raft §5.4.1, Figure 3: Leader Completeness",
+            at_any_step=True,
         ),
         Exercise(
             "count-copies",
@@ -213,6 +235,7 @@ LAB = Lab(
             "Yes. The leader has executed y=b as a committed entry. But a later leader lacks y=b, and will replace it "
             "on the other members. So the data of the members will differ for ever.",
             "Raft §5.4.2, Figure 8",
+            at_any_step=True,
         ),
         fencing.EXERCISE,
     ),

@@ -8,7 +8,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from ostraka.labs.accounts import ACCOUNTS, Accounts
-from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
+from ostraka.labs.lesson import READY, Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.sharding import recovery, shard
 from ostraka.sharding.coordinator import Committed, Coordinator
@@ -27,7 +27,7 @@ def play(sink: Sink) -> Iterator[Step]:
     yield cluster.explain(
         "Alice's account is in one consensus group, and Bob's in another. Each group is a replicated log of its own, "
         "on the same members. A third group, the ledger, decides which transactions are committed.",
-        look_at="the leaders: each group may have a different one.",
+        look_at="the balances.",
         function=Ledger,
         paper="docs/keyspaces.md",
     )
@@ -36,29 +36,27 @@ def play(sink: Sink) -> Iterator[Step]:
 
 def _open_accounts(sink: Sink) -> tuple[SimulatedCluster, Accounts]:
     """Create the keyspace, and both accounts."""
-    cluster = SimulatedCluster(sink, workload=Accounts)
+    cluster = SimulatedCluster(sink, workload=Accounts, subject="accounts")
     accounts = cluster.world.workload
     assert isinstance(accounts, Accounts)
     leader = cluster.settle()
     accounts.create(leader)
     cluster.until(accounts.is_ready)
+    accounts.observe()
     opened = [accounts.open_account(leader, account) for account in ACCOUNTS]
     cluster.until(lambda: all(each.is_over for each in opened))
     read = accounts.read(leader, "bank")
     cluster.until(lambda: read.is_over)
     cluster.run_for(100 * MILLISECOND)
-    accounts.observe()
+    accounts.decision = ""
+    cluster.world.note(READY)
+    cluster.skip()
     return cluster, accounts
 
 
 def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -> Iterator[Step]:
     """The coordinator crashes when the transfer is committed, and others complete it."""
-    transfer = accounts.transact(
-        coordinator,
-        "Alice",
-        "move 30 to Bob",
-        lambda found: {"alice": found["alice"] - 30, "bob": found["bob"] + 30},
-    )
+    transfer = accounts.move(coordinator, "Alice", 30)
     cluster.until(lambda: all(map(accounts.is_locked, ACCOUNTS)))
     yield cluster.explain(
         f"Alice sends 30 to Bob. n{coordinator} has received her request, so it coordinates the transaction. First, "
@@ -69,13 +67,13 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
         paper=PAPER,
         node=coordinator,
     )
-    cluster.until(lambda: accounts.outcomes)
+    cluster.until(lambda: accounts.decision)
     cluster.connect_only(*cluster.others(coordinator))
     cluster.crash(coordinator)
     yield cluster.explain(
         f"The ledger commits the transaction with a single entry in its log. Then n{coordinator} crashes before it can "
         "tell the two groups. Alice has no answer, and neither account has its new balance yet.",
-        look_at="the events: the ledger has committed the transaction, but no group has got `Resolve`.",
+        look_at="the ledger's decision, and the accounts: both are still locked.",
         function=Coordinator.commit,
         paper=PAPER,
         node=coordinator,
@@ -87,19 +85,17 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
         f"Carol reads both accounts at n{reader}, and they are locked. In classic two-phase commit, she would wait "
         f"until the coordinator has restarted. Here the ledger is replicated, so it still knows the outcome. n{reader} "
         "asks the ledger, completes the transfer, and answers Carol: 20 and 80.",
-        look_at="the events: both groups get `Resolve`, which removes the locks.",
+        look_at="the messages: both groups get `Resolve`, which removes the locks.",
         function=recovery.recover,
         paper=PAPER,
         node=reader,
     )
     again = accounts.repeat(reader, transfer)
     cluster.until(lambda: again.is_over)
-    check = accounts.read(reader, "Carol")
-    cluster.until(lambda: check.is_over)
     yield cluster.explain(
         "Alice got no answer, so she does not know if the transfer was executed. She repeats the request with the same "
-        "request id at another member. The ledger remembers this id, and returns the first outcome. So the transfer is "
-        "executed only once.",
+        "request id at another member. The groups refuse it, since the balances have changed. The ledger remembers "
+        "this id, and returns the first outcome. So the transfer is executed only once.",
         look_at="the answer to Alice, and the balances: they have not changed again.",
         function=Ledger,
         paper="docs/protocols/transactions.md",
@@ -125,25 +121,26 @@ def _without_read_check() -> AbstractContextManager[object]:
 def _play_write_skew(sink: Sink) -> Iterator[Step]:
     """Two withdrawals, each of which is correct alone."""
     cluster, accounts = _open_accounts(sink)
-    one, other, _ = cluster.nodes
+    one, other, third = cluster.nodes
 
     def withdraw(node: NodeId, account: str) -> Any:
         def compute(found: dict[str, int]) -> dict[str, int]:
             return {account: found[account] - 80} if sum(found.values()) >= 80 else {}
 
-        return accounts.transact(node, account.capitalize(), f"take 80 from {account}, if both have 80", compute)
+        return accounts.transact(node, account.capitalize(), "take 80", compute)
 
     withdrawals = [withdraw(one, "alice"), withdraw(other, "bob")]
-    cluster.until(lambda: all(each.is_over for each in withdrawals))
-    read = accounts.read(one, "bank")
-    cluster.until(lambda: read.is_over)
+    cluster.until(lambda: all(map(accounts.is_locked, ACCOUNTS)))
     yield cluster.explain(
         "Alice and Bob share their money: one account may be negative, but the sum must not be. Both take 80 at the "
-        "same time. Each transaction has read both balances, 50 and 50, and has written only one account.",
-        look_at="the balances that the bank reads.",
-        function=Coordinator.commit,
+        "same time. Each transaction has read both balances, 50 and 50, and locks only the account that it writes.",
+        look_at="the prepared balances.",
+        function=shard.Shard,
         paper="Berenson et al., A Critique of ANSI SQL Isolation Levels, §4.2",
     )
+    cluster.until(lambda: all(each.is_over for each in withdrawals))
+    read = accounts.read(third, "bank")
+    cluster.until(lambda: read.is_over)
     cluster.check_answers()
 
 

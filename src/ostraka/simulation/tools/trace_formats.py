@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.model.ids import Instant, NodeId
-from ostraka.pages import base_style
+from ostraka.pages import base_style, without_tags
 from ostraka.simulation.tools.trace import (
     Answered,
     Arrived,
@@ -56,14 +56,9 @@ def html(events: Iterable[Event], server: Mapping[str, object] | None = None) ->
         TITLE=escape(title),
         STYLE=base_style() + parts["style.css"],
         SCRIPT="\n".join(parts[name] for name in SCRIPTS),
-        SERVER=_without_tags(msgspec.json.encode(server).decode()),
-        TRACE=_without_tags("".join(lines)),
+        SERVER=without_tags(msgspec.json.encode(server).decode()),
+        TRACE=without_tags("".join(lines)),
     )
-
-
-def _without_tags(json: str) -> str:
-    """Escape "<" as JSON does, so that the browser sees no HTML tag."""
-    return json.replace("<", "\\u003c")
 
 
 def mermaid(events: Iterable[Event]) -> str:

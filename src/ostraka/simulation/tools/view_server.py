@@ -14,7 +14,7 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Lock
 from typing import Final
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
 
@@ -32,21 +32,18 @@ REQUEST_TIMEOUT: Final = 30  # Seconds in which a client must send its request.
 HEADERS: Final = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; "
-    "frame-src 'self'; frame-ancestors 'self'; base-uri 'none'; form-action 'none'",
+    "connect-src 'self'; frame-src 'self' blob:; frame-ancestors 'self'; base-uri 'none'; form-action 'none'",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
 
 
-class ViewServer(ThreadingHTTPServer):
-    """Serves a scenario and its forks on a free port of this machine."""
+class LocalServer(ThreadingHTTPServer):
+    """Serves pages on a free port, only to a browser on this machine. The labs use it, too."""
 
-    def __init__(self, scenario: Scenario) -> None:
+    def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self._scenario: Final = scenario
-        self._running: Final = Lock()  # One run at a time.
-        self._pages: Final[OrderedDict[tuple[str, ...], tuple[Result, bytes]]] = OrderedDict()
 
     @property
     def url(self) -> str:
@@ -57,14 +54,30 @@ class ViewServer(ThreadingHTTPServer):
         """The names under which a browser on this machine reaches the server."""
         return (f"127.0.0.1:{self.server_port}", f"localhost:{self.server_port}")
 
+    def answer(self, path: str, query: dict[str, str]) -> tuple[bytes, str] | None:
+        """The body and its media type; None: there is no such page. Raises ValueError if the query is invalid."""
+        raise NotImplementedError
+
+
+class ViewServer(LocalServer):
+    """Serves a scenario and its forks."""
+
+    def __init__(self, scenario: Scenario) -> None:
+        super().__init__()
+        self._scenario: Final = scenario
+        self._running: Final = Lock()  # One run at a time.
+        self._pages: Final[OrderedDict[tuple[str, ...], tuple[Result, bytes]]] = OrderedDict()
+
     def fork(self, interventions: tuple[str, ...]) -> Scenario:
         """The scenario with these interventions. Raises ValueError if one is invalid."""
         parse_all(interventions)
         return msgspec.structs.replace(self._scenario, interventions=interventions)
 
-    @property
-    def own_interventions(self) -> tuple[str, ...]:
-        return self._scenario.interventions
+    def answer(self, path: str, query: dict[str, str]) -> tuple[bytes, str] | None:
+        chosen = tuple(filter(None, query["with"].split(","))) if "with" in query else self._scenario.interventions
+        if path == "/":
+            return self.page(chosen)[1], "text/html"
+        return (msgspec.yaml.encode(self.fork(chosen)), "text/yaml") if path == "/scenario" else None
 
     def page(self, interventions: tuple[str, ...]) -> tuple[Result, bytes]:
         """Run the scenario with these interventions. Returns the result and the page."""
@@ -84,24 +97,18 @@ class ViewServer(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: ViewServer
+    server: LocalServer
     timeout = REQUEST_TIMEOUT
 
     def do_GET(self) -> None:
         """Answer a request of the browser."""
         if not self._is_own_request():
-            self._answer(
-                HTTPStatus.FORBIDDEN, b"This URL is refused. Open the one that `ostraka simulate` has printed.\n"
-            )
+            self._answer(HTTPStatus.FORBIDDEN, b"This URL is refused. Open the one that `ostraka` has printed.\n")
             return
         url = urlsplit(self.path)
-        query = parse_qs(url.query, keep_blank_values=True)
-        chosen = tuple(filter(None, query["with"][-1].split(","))) if "with" in query else self.server.own_interventions
         try:
-            if url.path == "/":
-                self._answer(HTTPStatus.OK, self.server.page(chosen)[1], "text/html")
-            elif url.path == "/scenario":
-                self._answer(HTTPStatus.OK, msgspec.yaml.encode(self.server.fork(chosen)), "text/yaml")
+            if found := self.server.answer(url.path, dict(parse_qsl(url.query, keep_blank_values=True))):
+                self._answer(HTTPStatus.OK, *found)
             else:
                 self._answer(HTTPStatus.NOT_FOUND, b"There is no such page.\n")
         except ValueError as error:

@@ -8,7 +8,7 @@ import tempfile
 import textwrap
 import webbrowser
 from collections.abc import Sequence
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,11 +19,12 @@ from ostraka.cli import from_source
 from ostraka.cli.printing import print_table
 from ostraka.errors import OstrakaError
 from ostraka.labs import NAMES, load
-from ostraka.labs.lesson import Exercise, Lab, Step
-from ostraka.labs.printing import lines_of
+from ostraka.labs.lesson import Lab, Step
+from ostraka.labs.page.document import html
+from ostraka.labs.page.runs import LabRun
+from ostraka.labs.page.server import LabServer
+from ostraka.labs.printing import lines_of, table_of
 from ostraka.model.ids import SECOND
-from ostraka.simulation.tools.trace import Event
-from ostraka.simulation.tools.trace_formats import html
 
 WIDTH: Final = 100  # Maximum width of the text.
 
@@ -44,13 +45,19 @@ def lab(arguments: Sequence[str]) -> int:
         names = ", ".join(each.name for each in chosen.exercises)
         print(f"ostraka lab: {options.lab} has no exercise {options.exercise!r}: use one of {names}", file=sys.stderr)
         return 2
-    if exercise is not None and exercise.without_rule is not nullcontext and is_compiled():
+    has_page = options.html is not None or options.open or options.view
+    played = [each for each in chosen.exercises if has_page or each is exercise]
+    if any(each.without_rule is not nullcontext for each in played) and is_compiled():
         return from_source.run(["lab", *arguments])
-    events: list[Event] = []
     by_steps = sys.stdin.isatty() and sys.stdout.isatty() and not options.all
     try:
-        _run(options.lab, chosen, exercise, events, by_steps)
-        _write_page(events, options.html, options.open)
+        if options.view:
+            _view(options.lab, options.exercise or "", options.open)
+            return 0
+        with closing(LabRun(chosen, options.exercise or "")) as run:
+            _print_run(options.lab, chosen, run, by_steps)
+        if has_page:
+            _write_page(html(options.lab, options.exercise or "", finished=run), options.html, options.open)
     except BrokenPipeError:
         raise
     except (OstrakaError, OSError) as error:  # The page can't be written, or the members of `cap` can't start.
@@ -75,10 +82,12 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--break", dest="exercise", metavar="EXERCISE", help="remove a rule of the protocol, and show the consequence"
     )
-    parser.add_argument(
-        "--html", metavar="FILE", help="also write the run as a web page, with a diagram of all messages"
+    page = parser.add_mutually_exclusive_group()
+    page.add_argument(
+        "--view", action="store_true", help="serve the lab as a page, where you can crash members and cut links"
     )
-    parser.add_argument("--open", action="store_true", help="open this page in the browser")
+    page.add_argument("--html", metavar="FILE", help="also write the lab as a page that plays without a server")
+    parser.add_argument("--open", action="store_true", help="open the page in the browser")
     return parser.parse_args(arguments)
 
 
@@ -90,25 +99,22 @@ def _print_labs() -> None:
         print(f"  {'':13} --break {', '.join([each.name for each in found.exercises])}")
 
 
-def _run(name: str, chosen: Lab, exercise: Exercise | None, events: list[Event], by_steps: bool) -> None:
+def _print_run(name: str, chosen: Lab, run: LabRun, by_steps: bool) -> None:
+    exercise = run.exercise
     console = Console(highlight=False)
     width = min(WIDTH, console.width)
     console.print(f"{chosen.title}\n", style="bold", markup=False)
     if exercise is None:
         print(textwrap.fill(chosen.introduction, width))
-        steps = chosen.play(events.append)
     else:
         print(textwrap.fill(f"In this run, one rule is missing: {exercise.removed}. {exercise.question}", width))
-        steps = exercise.steps(events.append)
     guess = _wait(by_steps, "Your guess: " if exercise else "Enter: first step. ")
-    messages = chosen.messages if exercise is None or exercise.messages is None else exercise.messages
     seen = 0
-    with closing(steps):  # type: ignore[type-var]
-        for number, step in enumerate(steps, 1):
-            if number > 1:
-                _wait(by_steps, "Enter: next step. ")
-            _print_step(console, width, number, step, lines_of(events, seen, messages))
-            seen = len(events)
+    for number, step in enumerate(run, 1):
+        if number > 1:
+            _wait(by_steps, "Enter: next step. ")
+        _print_step(console, width, number, step, lines_of(run.events, seen, run.messages))
+        seen = len(run.events)
     if exercise is None and chosen.exercises:
         print("\nEach exercise removes one rule of the protocol, and shows the consequence:")
         for each in chosen.exercises:
@@ -132,15 +138,22 @@ def _print_step(console: Console, width: int, number: int, step: Step, lines: Se
         print()
     console.print(textwrap.fill(explained.text, width), markup=False, soft_wrap=True)
     print()
-    print_table(step.members[0], step.members[1:])
+    columns, *rows = table_of(step.actors)
+    print_table(columns, rows)
     print("\n" + "\n".join(filter(None, (explained.paper, explained.function))))
 
 
-def _write_page(events: Sequence[Event], file: str | None, opens: bool) -> None:
-    if file is None and not opens:
-        return
+def _view(name: str, exercise: str, opens: bool) -> None:
+    with LabServer(name, exercise) as server, suppress(KeyboardInterrupt):
+        print(f"Open {server.url} in a browser on this machine. Ctrl-C ends the server.", flush=True)
+        if opens:
+            webbrowser.open(server.url)
+        server.serve_forever()
+
+
+def _write_page(page: str, file: str | None, opens: bool) -> None:
     path = Path(tempfile.mkdtemp(prefix="ostraka-lab-")) / "lab.html" if file is None else Path(file)
-    path.write_text(html(events), encoding="utf-8")
-    print(f"\nThe whole run, with all messages: {path}")
+    path.write_text(page, encoding="utf-8")
+    print(f"\nThe lab as a page: {path}")
     if opens:
         webbrowser.open(path.resolve().as_uri())

@@ -94,8 +94,8 @@ function showPanel(name) {  // Narrow pages show one panel below the diagram: th
 }
 
 // The buttons.
-$("title").textContent = run.seed < 0 ? "Recorded cluster" : `Seed ${run.seed}`;
-$("how").textContent = `${run.nodes.length} nodes · ${run.engine} · ${run.workload} · ${seconds(end, 2)} ${run.seed < 0 ? "" : "virtual "}seconds · ${events.length.toLocaleString("en")} events`;
+$("title").textContent = lessons.length ? "All events of the lab" : run.seed < 0 ? "Recorded cluster" : `Seed ${run.seed}`;
+$("how").textContent = `${run.nodes.length} ${run.nodes.length === 1 ? "node" : "nodes"} · ${run.engine} ·${lessons.length ? "" : ` ${run.workload} ·`} ${seconds(end, 2)} ${run.seed < 0 ? "" : "virtual "}seconds · ${events.length.toLocaleString("en")} events`;
 $("how").title = run.misfortunes.join("\n");
 const toggle = button => button.setAttribute("aria-pressed", String(button.getAttribute("aria-pressed") !== "true"));
 const ACTIONS = {

@@ -1,0 +1,71 @@
+"""The server of `ostraka lab --view`, which continues a lab with the learner's actions.
+
+`/act?exercise=&step=3&actions=crash n1,wait` follows the lesson for three steps, takes these actions, and returns all
+steps. If a request only adds actions to the previous one, the same cluster continues. Otherwise the lab starts again.
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final
+
+import msgspec
+
+from ostraka.errors import OstrakaError
+from ostraka.labs import load
+from ostraka.labs.page.document import html
+from ostraka.labs.page.runs import LabRun
+from ostraka.simulation.tools.view_server import LocalServer
+
+MAX_ACTIONS: Final = 50  # In one run.
+
+
+class LabServer(LocalServer):
+    """Serves one lab."""
+
+    def __init__(self, name: str, first: str = "") -> None:
+        self._lab: Final = load(name)
+        self._page: Final = html(name, first, has_server=True).encode()
+        self._runner: Final = ThreadPoolExecutor(1)  # One run at a time, because a removed rule affects all.
+        self._run: LabRun | None = None
+        self._start = ("", 0)  # The exercise and the step at which the run has left the lesson.
+        self._taken: list[str] = []
+        super().__init__()
+
+    def answer(self, path: str, query: dict[str, str]) -> tuple[bytes, str] | None:
+        if path != "/act":
+            return (self._page, "text/html") if path == "/" else None
+        step, actions = query.get("step", ""), query.get("actions", "").split(",")
+        if not step.isdecimal():
+            raise ValueError("the step must be a number")
+        if len(actions) > MAX_ACTIONS:
+            raise ValueError(f"a run can have at most {MAX_ACTIONS} actions: go back to an earlier step")
+        try:
+            steps = self._runner.submit(self._act, query.get("exercise", ""), int(step), actions).result()
+        except (OstrakaError, OSError) as error:  # Real members can't start.
+            raise ValueError(f"the lab could not continue: {error}") from error
+        return steps, "application/json"
+
+    def _act(self, exercise: str, step: int, actions: list[str]) -> bytes:
+        try:
+            if self._run is None or self._start != (exercise, step) or self._taken != actions[: len(self._taken)]:
+                self._end_run()
+                self._run, self._start = LabRun(self._lab, exercise), (exercise, step)
+                self._run.follow(step)
+            for action in actions[len(self._taken) :]:
+                self._run.act(action)
+        except Exception:
+            self._end_run()
+            raise
+        self._taken = actions
+        return msgspec.json.encode(self._run.steps)
+
+    def _end_run(self) -> None:
+        if self._run is not None:
+            self._run.close()
+        self._run, self._taken = None, []
+
+    def server_close(self) -> None:
+        super().server_close()
+        self._runner.submit(self._end_run).result()
+        self._runner.shutdown()

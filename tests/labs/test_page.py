@@ -1,0 +1,123 @@
+"""Tests of the labs' pages: the learner's actions, their server, and the page in a real browser."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import closing
+from random import Random
+from threading import Thread
+
+import pytest
+
+import ostraka
+from ostraka import labs
+from ostraka.labs.page.document import html
+from ostraka.labs.page.runs import LabRun
+from ostraka.labs.page.server import MAX_ACTIONS, LabServer
+from tests.dashboard.browser import Browser
+from tests.process.recorder import until
+
+pytestmark = pytest.mark.skipif(ostraka.is_compiled(), reason="the exercises replace a part of what is compiled")
+SIMULATED = [name for name in labs.NAMES if labs.load(name).is_simulated]
+LEADERS = "[...document.querySelectorAll('#stage .leader .name')].map(each => each.textContent)"
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory):
+    program = shutil.which("chromium") or pytest.skip("chromium is not installed")
+    with closing(Browser(program, tmp_path_factory.mktemp("browser"))) as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def server():
+    with LabServer("replication") as server:
+        thread = Thread(target=server.serve_forever)
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+@pytest.mark.parametrize("name", SIMULATED)
+def test_with_all_rules_no_action_fails_a_check(name, seed=1):
+    dice = Random(f"{name} {seed}")
+    with closing(LabRun(labs.load(name))) as run:
+        step = run.follow(dice.randint(1, 5))[-1]
+        for _ in range(8):
+            step = run.act(dice.choice([each for each in step.actions if not each.startswith("break")]))
+            assert step.violated is None, step.explained.text
+
+
+def test_a_rule_is_missing_only_in_the_run_that_has_removed_it():
+    def violated(*actions):
+        with closing(LabRun(labs.load("consistency"))) as run:
+            run.follow(1)
+            return [run.act(each).violated for each in actions]
+
+    assert violated("break stale-read", "read at n2") == [None, "answers to clients"]
+    assert violated("read at n2") == [None]
+
+
+def test_a_continued_run_equals_one_that_starts_again(server):
+    def act(actions):
+        return json.loads(server.answer("/act", {"step": "3", "actions": actions})[0])
+
+    act("crash n3")
+    continued = act("crash n3,write at n1")
+    assert act("cut n1 n2")[:3] == continued[:3]
+    assert act("crash n3,write at n1") == continued and "x=1" in json.dumps(continued[-1]["clip"])
+
+
+@pytest.mark.parametrize(
+    ("query", "error"),
+    [
+        ({"step": "-1"}, "must be a number"),
+        ({"step": "0"}, "not possible"),
+        ({"step": "99"}, "only 9 steps"),
+        ({"exercise": "x"}, "no exercise"),
+        ({"actions": "restart n1"}, "not possible"),
+        ({"actions": "wait," * MAX_ACTIONS}, "at most"),
+    ],
+)
+def test_a_wrong_request_is_refused(server, query, error):
+    with pytest.raises(ValueError, match=error):
+        server.answer("/act", {"step": "1", "actions": "wait", **query})
+
+
+def test_the_learner_crashes_the_leader_and_opens_the_trace(browser, server):
+    browser.open(f"{server.url}#/4", ["Log replication", "commit index"])
+    assert browser.evaluate(LEADERS) == ["n3"]
+    assert browser.evaluate(f"act('crash n3').then(() => (pauseAt(1), {LEADERS}))") in (["n1"], ["n2"])
+    browser.evaluate("$('show-trace').click()")
+    text = "$('viewer').contentDocument.body.innerText"
+    until(lambda: "Your action: crash n3" in (browser.evaluate(text) or ""), "the viewer shows this step")
+
+
+def test_a_file_plays_without_a_server(browser, tmp_path):
+    page = tmp_path / "lab.html"
+    page.write_text(html("election"), encoding="utf-8")
+    browser.open(f"{page.as_uri()}#/4", ["Leader election", "RequestVote"])
+    place = "document.querySelector('.message .pill').getAttribute('transform')"
+    assert len(set(browser.evaluate(f"[.1, .2].map(part => (pauseAt(part), {place}))"))) == 2, "a message moves"
+    timer = "parseFloat(document.querySelector('.bar i').style.width)"
+    early, late = browser.evaluate(f"showStep(6), [.2, 1].map(part => (pauseAt(part), {timer}))")
+    assert early > late
+    assert browser.evaluate(f"showStep(5), act('crash n3').then(() => (pauseAt(1), {LEADERS}))") in (["n1"], ["n2"])
+    assert len(browser.evaluate(f"showRun('two-votes', 2), {LEADERS}")) == 2
+
+
+@pytest.mark.parametrize(
+    ("name", "subject"),
+    [("paxos", "ballot 1.3"), ("byzantine", "coin=bob"), ("consistency", "stale"), ("transactions", "committed at")],
+)
+def test_each_step_draws_its_subject(browser, tmp_path, name, subject):
+    page = tmp_path / "lab.html"
+    page.write_text(html(name, has_server=True), encoding="utf-8")
+    browser.open(page.as_uri(), ["Replay"])
+    drawn = browser.evaluate(
+        """Object.keys(lab.runs).map(name => lab.runs[name].map((_, k) =>
+          (showRun(name, k), [0, .5, 1].map(part => (pauseAt(part), $("picture").innerHTML))))).join()"""
+    )
+    assert subject in drawn and "Check failed" in drawn and "NaN" not in drawn and "undefined" not in drawn

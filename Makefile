@@ -7,7 +7,7 @@ RUNNABLE := .venv/.runnable
 COMPILED := build/compiled
 ETCD := build/etcd
 
-.PHONY: install demo test test-lowest check check-python check-js check-go fix bench soak mutants etcd compiled test-compiled wheels test-wheels test-conda site clean
+.PHONY: install demo test test-lowest check check-python check-js check-go fix bench soak mutants etcd compiled test-compiled wheels test-wheels test-conda site pictures clean
 
 install: $(STAMP)
 
@@ -188,6 +188,10 @@ site: install
 	rm -rf docs/api
 	$(BIN)/sphinx-build -q -W --keep-going docs build/site
 	@echo "open build/site/index.html"
+
+pictures: install
+	$(BIN)/python -m tests.pictures demo docs/demo.png
+	$(BIN)/python -m tests.pictures labs build/pictures
 
 clean:
 	rm -rf .venv node_modules build dist docs/api .mypy_cache .ruff_cache .pytest_cache .hypothesis

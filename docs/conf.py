@@ -1,6 +1,7 @@
 """Sphinx's configuration for the docs site, which `make site` writes to build/site.
 
-Links to files outside docs/ lead to copies of them, as plain text. Links to folders there become text.
+Links to files outside docs/ lead to copies of them, as plain text. Links to folders there become text. A line that
+matches `LAB` becomes the lab's page, for which each build runs the lab.
 """
 
 from __future__ import annotations
@@ -11,12 +12,17 @@ import shutil
 import textwrap
 from pathlib import Path
 
+from docutils import nodes
 from sphinx.application import Sphinx
 
 import ostraka
+from ostraka import labs
+from ostraka.labs.page.document import html
 
 ROOT = Path(__file__).parent.parent
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\]]*\])*)\]\((?!https?://|#)([^)#\s]+)(#[^)\s]*)?\)")
+LAB = re.compile(r"^\[Lab\]\(labs\.md\): `ostraka lab (\w+)(?: --break ([\w-]+))? --view`$", re.MULTILINE)
+LAB_FRAME = r'<iframe class="lab" title="The lab \1" src="lab/\1.html#\2/1" loading="lazy"></iframe>'
 README = "../README.md"
 
 project = "Ostraka"
@@ -25,6 +31,9 @@ extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary"]
 myst_heading_anchors = 4
 html_theme = "furo"
 html_title = f"Ostraka {version}"
+html_static_path = ["static"]
+html_css_files = ["site.css"]
+html_js_files = ["site.js"]
 autodoc_member_order = "bysource"
 autodoc_typehints_format = "short"
 autodoc_inherit_docstrings = False
@@ -38,7 +47,7 @@ copied: set[Path] = set()  # Files outside docs/ to which pages link.
 def change_links(app: Sphinx, page: str, source: list[str]) -> None:
     """Change the links of a page before Sphinx reads it."""
     path = Path(app.srcdir, page).with_suffix(".md")
-    text = source[0]
+    text = LAB.sub(LAB_FRAME, source[0])
     if page == "index":
         readme = Path(app.srcdir, README).read_text()
         text = text.replace("README", LINK.sub(lambda link: _changed(link, ROOT, page), readme), 1)
@@ -68,6 +77,23 @@ def copy_files(app: Sphinx, error: Exception | None) -> None:
         shutil.copyfile(path, copy)
 
 
+def write_labs(app: Sphinx, error: Exception | None) -> None:
+    """Run the labs, and write their pages."""
+    for name in labs.NAMES if error is None else ():
+        page = Path(app.outdir, "lab", f"{name}.html")
+        page.parent.mkdir(exist_ok=True)
+        page.write_text(html(name), encoding="utf-8")
+
+
+def mark_rules(app: Sphinx, document: nodes.document) -> None:
+    """Give the protocols' tables that name tests, and their columns, the classes for site.css."""
+    for table in document.findall(nodes.table) if app.env.docname.startswith("protocols/") else ():
+        if "test_" in table.astext():
+            table["classes"].append("rules")
+            for heading in next(table.findall(nodes.row)).findall(nodes.entry):
+                heading["classes"].append(nodes.make_id(heading.astext()))
+
+
 def mark_code(app: Sphinx, kind: str, name: str, described: object, options: object, lines: list[str]) -> None:
     """Show those paragraphs of a docstring as code that are Python."""
     lines[:] = "\n\n".join(map(_marked, "\n".join(lines).split("\n\n"))).splitlines()
@@ -87,3 +113,5 @@ def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-docstring", mark_code)
     app.connect("source-read", change_links)
     app.connect("build-finished", copy_files)
+    app.connect("build-finished", write_labs)
+    app.connect("doctree-read", mark_rules)

@@ -18,6 +18,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 from threading import Thread
@@ -42,12 +43,13 @@ SHEET = """(() => {
 })()"""
 
 
-def save_picture(browser: Browser, file: Path, width: int, scheme: str = "light") -> None:
-    """Save the whole open page."""
+def save_picture(browser: Browser, file: Path, width: int, scheme: str = "light", down_to: str = "html") -> None:
+    """Save the open page, down to the end of an element."""
     browser.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+    browser.call("Emulation.setScrollbarsHidden", hidden=True)
     screen = {"width": width, "deviceScaleFactor": 1, "mobile": False}
     browser.call("Emulation.setDeviceMetricsOverride", height=200, **screen)
-    height = browser.evaluate("document.documentElement.scrollHeight")
+    height = browser.evaluate(f"Math.ceil(document.querySelector('{down_to}').getBoundingClientRect().bottom) + 12")
     browser.call("Emulation.setDeviceMetricsOverride", height=height, **screen)
     file.write_bytes(base64.b64decode(browser.call("Page.captureScreenshot")["data"]))
 
@@ -68,7 +70,7 @@ def save_labs(browser: Browser, folder: Path, names: list[str], scratch: Path) -
 
 
 def save_demo(browser: Browser, file: Path) -> None:
-    """Run the demo on a terminal, and save its dashboard while the killed leader is down."""
+    """Run the demo on a terminal, and save its dashboard while a killed member is down."""
     reader, terminal = pty.openpty()
     printed = bytearray()
 
@@ -86,7 +88,11 @@ def save_demo(browser: Browser, file: Path) -> None:
             url = re.compile(rb"http://127\.0\.0\.1:\d+/ui/")
             until(lambda: bool(url.search(printed)), "the demo prints its URL")
             browser.open(url.findall(bytes(printed))[0].decode(), ["leads 3 members", "Kill"])
-            save_picture(browser, file, 1100)
+            kill = """document.querySelector('button[aria-label="Kill n3"]')"""
+            until(lambda: browser.evaluate(f"{kill}?.disabled === false"), "the demo has shown its failover")
+            browser.evaluate(f"{kill}.click()")
+            time.sleep(6)  # The dashboard measures its rates over some seconds.
+            save_picture(browser, file, 1100, down_to="table")
         finally:
             demo.send_signal(signal.SIGINT)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import pkgutil
 import sys
 from contextlib import nullcontext
@@ -74,6 +75,14 @@ def test_a_check_notices_the_missing_rule(name: str) -> None:
 def test_a_group_stays_locked_when_its_leader_crashes():
     steps = LABS["transactions"].play(lambda event: None)
     assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 0, 0]
+
+
+def test_an_exercise_that_is_left_early_ends_its_clients(caplog):
+    steps = EXERCISES["safety no-fencing"].play(lambda event: None)
+    next(steps)
+    steps.close()
+    gc.collect()
+    assert "Programs._run" not in caplog.text
 
 
 def test_the_command_prints_all_steps_and_writes_the_page(tmp_path, capfd):

@@ -72,6 +72,13 @@ def _play(sink: Sink) -> Iterator[Step]:
     cluster = SimulatedCluster(sink, workload=Workers, subject="lock")
     workers = cluster.world.workload
     assert isinstance(workers, Workers)
+    try:
+        yield from _overwrite(cluster, workers)
+    finally:
+        workers.abandon()  # The learner may leave before the end.
+
+
+def _overwrite(cluster: SimulatedCluster, workers: Workers) -> Iterator[Step]:
     cluster.until(lambda: workers.tokens)
     first = next(iter(workers.tokens))
     workers.stand_still(first)

@@ -61,7 +61,7 @@ def _miss_entry(cluster: SimulatedCluster) -> Iterator[Step]:
     cluster.until(lambda: far in cluster.all_in_role("pre-candidate"))
     yield cluster.explain(
         f"A power failure stops all members. n{far} restarts first, and then {names(near)}. n{far} asks for votes. Its "
-        "request contains the position of its last entry. (After a restart, a member must learn the commit index again.)",
+        "request contains the position of its last entry. (After a restart, a member must relearn the commit index.)",
         look_at="the logs. In the requests, `last` is the term and the index of the candidate's last entry.",
         function=election.start_pre_vote,
         paper="Raft §5.4.1",

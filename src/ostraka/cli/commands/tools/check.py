@@ -100,7 +100,8 @@ def check(arguments: Sequence[str]) -> int:
         traceback.print_exc()
         return _print_error(f"{options.history}: the check ended with an error, so the result is unknown: {error!r}")
     if options.html:
-        title = f"{options.history}: {options.model}, {options.level}"
+        result = "is undecided" if holds is None else "holds" if holds else "is violated"
+        title = f'{options.history} ({options.model}): "{options.level}" {result}'
         Path(options.html).write_text(page(title, holds, report.lines, sections, history, order), encoding="utf-8")
     return UNKNOWN if holds is None else HOLDS if holds else VIOLATED
 

@@ -43,15 +43,19 @@ SHEET = """(() => {
 })()"""
 
 
-def save_picture(browser: Browser, file: Path, width: int, scheme: str = "light", down_to: str = "html") -> None:
-    """Save the open page, down to the end of an element."""
+def save_picture(
+    browser: Browser, file: Path, width: int, scheme: str = "light", top: str = "html", end: str = "html"
+) -> None:
+    """Save the open page, from the top of one element to the end of another."""
     browser.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
     browser.call("Emulation.setScrollbarsHidden", hidden=True)
     screen = {"width": width, "deviceScaleFactor": 1, "mobile": False}
     browser.call("Emulation.setDeviceMetricsOverride", height=200, **screen)
-    height = browser.evaluate(f"Math.ceil(document.querySelector('{down_to}').getBoundingClientRect().bottom) + 12")
+    height = browser.evaluate(f"Math.ceil(document.querySelector('{end}').getBoundingClientRect().bottom) + 12")
     browser.call("Emulation.setDeviceMetricsOverride", height=height, **screen)
-    file.write_bytes(base64.b64decode(browser.call("Page.captureScreenshot")["data"]))
+    y = max(0, browser.evaluate(f"document.querySelector('{top}').getBoundingClientRect().top") - 12)
+    clip = {"x": 0, "y": y, "width": width, "height": height - y, "scale": 1}
+    file.write_bytes(base64.b64decode(browser.call("Page.captureScreenshot", clip=clip)["data"]))
 
 
 def save_labs(browser: Browser, folder: Path, names: list[str], scratch: Path) -> None:
@@ -92,7 +96,7 @@ def save_demo(browser: Browser, file: Path) -> None:
             until(lambda: browser.evaluate(f"{kill}?.disabled === false"), "the demo has shown its failover")
             browser.evaluate(f"{kill}.click()")
             time.sleep(6)  # The dashboard measures its rates over some seconds.
-            save_picture(browser, file, 1100, down_to="table")
+            save_picture(browser, file, 1100, top="main h2", end="table")
         finally:
             demo.send_signal(signal.SIGINT)
 

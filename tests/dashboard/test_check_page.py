@@ -38,6 +38,7 @@ def test_the_page_steps_through_the_order_and_marks_the_impossible_answer(tmp_pa
 
     assert check([write_history(tmp_path, "one"), *options]) == VIOLATED
     text = browser.open(f"file://{page}", ["Step 2 of 2", "✗  3: read → one: no order explains it"])
+    assert browser.evaluate("document.title").endswith('"linearizable" is violated')
     assert "No order of the calls explains the answer to process 3: read → one." in text
     browser.open(f"file://{page}#violation/1", ["was answered before"])
     assert browser.evaluate("view.edges.length") >= 2, "the cycle is drawn"

@@ -20,6 +20,7 @@ from tests.process.recorder import until
 
 pytestmark = pytest.mark.skipif(ostraka.is_compiled(), reason="the exercises replace a part of what is compiled")
 SIMULATED = [name for name in labs.NAMES if labs.load(name).is_simulated]
+TRACE = "$('viewer').contentDocument.body.innerText"
 LEADERS = "[...document.querySelectorAll('#stage .leader .name')].map(each => each.textContent)"
 
 
@@ -91,8 +92,7 @@ def test_the_learner_crashes_the_leader_and_opens_the_trace(browser, server):
     assert browser.evaluate(LEADERS) == ["n3"]
     assert browser.evaluate(f"act('crash n3').then(() => (pauseAt(1), {LEADERS}))") in (["n1"], ["n2"])
     browser.evaluate("$('show-trace').click()")
-    text = "$('viewer').contentDocument.body.innerText"
-    until(lambda: "Your action: crash n3" in (browser.evaluate(text) or ""), "the viewer shows this step")
+    until(lambda: "Your action: crash n3" in (browser.evaluate(TRACE) or ""), "the viewer shows this step")
 
 
 def test_a_file_plays_without_a_server(browser, tmp_path):
@@ -106,6 +106,8 @@ def test_a_file_plays_without_a_server(browser, tmp_path):
     assert early > late
     assert browser.evaluate(f"showStep(5), act('crash n3').then(() => (pauseAt(1), {LEADERS}))") in (["n1"], ["n2"])
     assert len(browser.evaluate(f"showRun('two-votes', 2), {LEADERS}")) == 2
+    browser.evaluate("showTrace()")
+    until(lambda: "Violated at" in (browser.evaluate(TRACE) or ""), "the viewer shows the violation")
 
 
 @pytest.mark.parametrize(

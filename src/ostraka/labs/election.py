@@ -145,6 +145,7 @@ def _play_two_candidates(sink: Sink) -> Iterator[Step]:
     cluster = SimulatedCluster(sink, seed=130, subject="election")
     cluster.world.network.faults.delay = 20 * MILLISECOND
     cluster.until(lambda: len(cluster.all_in_role("candidate")) == 2)
+    cluster.run_for(MILLISECOND)
     candidates = cluster.all_in_role("candidate")
     yield cluster.explain(
         f"The network is slow: each message takes 20 ms or more. So {names(candidates)} have both started an election "
@@ -183,6 +184,7 @@ LAB = Lab(
             "Both candidates get a majority, so both lead the same term. Each of them would accept writes that the "
             "other one doesn't have.",
             "Raft §5.2",
+            frozenset({"RequestVote", "Vote"}),
             at_any_step=True,
         ),
     ),

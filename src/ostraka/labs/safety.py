@@ -104,7 +104,7 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
     cluster.until(lambda: cluster.position(second, "y=b"))
     cluster.until(lambda: not cluster.replica(second).saves)
     yield cluster.explain(
-        f"All members run again, for Figure 8 of the Raft paper. A client writes y=b at the leader n{first}. Only "
+        f"Figure 8 of the Raft paper begins with five equal logs. A client writes y=b at the leader n{first}. Only "
         f"n{second} gets a copy. Two of five members are not a majority, so the write is not committed.",
         look_at="the logs: y=b is on two members.",
         function=replication.committable,
@@ -235,6 +235,7 @@ LAB = Lab(
             "Yes. The leader has executed y=b as a committed entry. But a later leader lacks y=b, and will replace it "
             "on the other members. So the data of the members will differ for ever.",
             "Raft §5.4.2, Figure 8",
+            frozenset({"Append", "Appended", "Vote"}),
             at_any_step=True,
         ),
         fencing.EXERCISE,

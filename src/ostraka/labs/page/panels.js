@@ -89,5 +89,5 @@ const PANELS = {
 };
 function drawPanel(moment) {
   const { subject, violated } = moment.clip;
-  $("panel").replaceChildren(html("div", "", moment.ended && violated !== null && html("p", "violated", `✕ Check failed: ${violated || "an assertion"}`), PANELS[subject](moment)));
+  $("panel").replaceChildren(html("div", "", PANELS[subject](moment), moment.ended && violated !== null && html("p", "violated", `✕ Check failed: ${violated || "an assertion"}`)));
 }

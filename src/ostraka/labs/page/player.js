@@ -61,7 +61,7 @@ function offer(shape, action) {  // Let a click on a part of the stage take an a
 }
 function showActions() {
   const verbs = new Map();
-  for (const action of possibleActions()) {
+  for (const action of [...possibleActions()].sort()) {
     const [, verb, target] = action.match(/^(\w+(?: at)?) ?(.*)$/);
     const text = target.replace(" ", "–") || (verb === "heal" ? "all" : "a moment");
     verbs.set(verb, [...verbs.get(verb) || [], button(text, () => act(action), { "aria-label": action })]);

@@ -111,7 +111,7 @@ function freePlace(a, b, size, taken) {  // The place at an arrow at which a lab
   const length = Math.hypot(b[0] - a[0], b[1] - a[1]), side = [(a[1] - b[1]) / length, (b[0] - a[0]) / length];
   const covered = ([x, y]) => taken.reduce((sum, [u, v, width, height]) =>
     sum + Math.max(0, (size[0] + width) / 2 + 2 - Math.abs(x - u)) * Math.max(0, (size[1] + height) / 2 + 2 - Math.abs(y - v)), 0);
-  const places = [.3, .55].flatMap(away => [.4, .3, .5, .2, .6, .7, .1, .8].map(part => between(a, b, part).map((value, k) => value + side[k] * size[k] * away)))
+  const places = [.3, .55, .8].flatMap(away => [.4, .3, .5, .2, .6, .7, .1, .8].map(part => between(a, b, part).map((value, k) => value + side[k] * size[k] * away)))
     .map(([x, y]) => [Math.max(size[0] / 2, Math.min(600 - size[0] / 2, x)), y]);
   const best = places.reduce((one, other) => covered(other) < covered(one) ? other : one);
   taken.push([...best, ...size]);
@@ -142,9 +142,9 @@ function drawMessages(flights, places, { time, ended, state, clip }, taken) {
     const all = sent.filter(flight => flight.start !== null || flight === last)
       .map(flight => flight.lost ? { name: `${flight.label.name} is lost`, ok: false } : flight.label);
     const shown = all.filter((label, k) => !all.slice(k + 1).some(later => labelText(later) === labelText(label))).slice(-lines);
-    // On a crowded stage, a message to several members has one label.
+    // On a crowded stage, a message to several members has one label, and a lost one has only its cross.
     const key = `${last.sender} ${shown.map(labelText)}`;
-    if (labelled.has(key) && (links.size > 6 || last.lost)) continue;
+    if (last.lost ? labelled.has(key) || links.size > 4 : labelled.has(key) && links.size > 5) continue;
     labelled.add(key);
     labels.push(styled(last, pill(freePlace(a, tip, sizeOf(shown), taken), shown)));
   }

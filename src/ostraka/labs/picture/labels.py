@@ -66,5 +66,5 @@ class Labels:
 
 
 def _contents(entries: Sequence[Entry]) -> str:
-    """The last two different contents of these entries."""
-    return ", ".join([content for content in dict.fromkeys(map(content_of, entries)) if content][-2:])
+    """The contents of the last two entries, without a repetition."""
+    return ", ".join(dict.fromkeys([content for each in entries if (content := content_of(each))][-2:]))

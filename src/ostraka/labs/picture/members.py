@@ -36,14 +36,14 @@ class MemberStates:
         self._subject: Final = subject
         self._last: Final[dict[NodeId, Actor]] = {}
         # The voters of each candidate in each term or ballot. The replica forgets them when it has won.
-        self._voters: Final[dict[tuple[NodeId, int | Ballot], set[NodeId]]] = defaultdict(set)
+        self._voters: Final[dict[NodeId, set[tuple[int | Ballot, NodeId]]]] = defaultdict(set)
 
     def arrived(self, sender: NodeId, to: NodeId, message: object) -> None:
         """Count a vote or a promise."""
         if isinstance(message, Vote) and message.granted:
-            self._voters[to, message.term].add(sender)
+            self._voters[to].add((message.term, sender))
         elif isinstance(message, Promise):
-            self._voters[to, message.ballot].add(sender)
+            self._voters[to].add((message.ballot, sender))
 
     def actors(self) -> list[Actor]:
         self._last.update({node: self._actor(node) for node in sorted(self._world.members)})
@@ -53,6 +53,7 @@ class MemberStates:
         """A crashed member is shown with its last state."""
         group, name = self._world.members[node].group, f"n{node}"
         if group is None:
+            self._voters[node].clear()
             last = self._last.get(node)
             if last is None or last.role == "starting":
                 return Actor(name, "starting", {})
@@ -106,7 +107,8 @@ class MemberStates:
     def _tally(self, name: str, node: NodeId, role: str, epoch: int | Ballot) -> Tally | None:
         if role not in ("candidate", "leader"):
             return None
-        return Tally(name, [node, *sorted(self._voters[node, epoch] - {node})], len(self._world.members) // 2 + 1)
+        voters = sorted([voter for each, voter in self._voters[node] if each == epoch])
+        return Tally(name, [node, *voters], len(self._world.members) // 2 + 1)
 
 
 def _pbft_cell(replica: PbftReplica, slot: Slot, needed: int) -> Cell | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import pkgutil
 import sys
 from contextlib import nullcontext
@@ -77,12 +76,12 @@ def test_a_group_stays_locked_when_its_leader_crashes():
     assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 0, 0]
 
 
-def test_an_exercise_that_is_left_early_ends_its_clients(caplog):
+def test_an_exercise_that_is_left_early_ends_its_clients():
     steps = EXERCISES["safety no-fencing"].play(lambda event: None)
-    next(steps)
+    workers = next(steps).cluster.world.workload
+    assert workers.under_way()
     steps.close()
-    gc.collect()
-    assert "Programs._run" not in caplog.text
+    assert not workers.under_way()
 
 
 def test_the_command_prints_all_steps_and_writes_the_page(tmp_path, capfd):

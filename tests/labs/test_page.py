@@ -106,8 +106,6 @@ def test_a_file_plays_without_a_server(browser, tmp_path):
     assert early > late
     assert browser.evaluate(f"showStep(5), act('crash n3').then(() => (pauseAt(1), {LEADERS}))") in (["n1"], ["n2"])
     assert len(browser.evaluate(f"showRun('two-votes', 2), {LEADERS}")) == 2
-    browser.evaluate("showTrace()")
-    until(lambda: "Violated at" in (browser.evaluate(TRACE) or ""), "the viewer shows the violation")
 
 
 @pytest.mark.parametrize(

@@ -74,8 +74,10 @@ def _play(sink: Sink) -> Iterator[Step]:
     assert isinstance(workers, Workers)
     try:
         yield from _overwrite(cluster, workers)
-    finally:
-        workers.abandon()  # The learner may leave before the end.
+    finally:  # The learner may leave before the end.
+        workers.end()
+        cluster.until(lambda: not workers.under_way())
+    cluster.check_answers()
 
 
 def _overwrite(cluster: SimulatedCluster, workers: Workers) -> Iterator[Step]:
@@ -100,9 +102,6 @@ def _overwrite(cluster: SimulatedCluster, workers: Workers) -> Iterator[Step]:
         paper="Kleppmann, How to do distributed locking",
     )
     cluster.until(lambda: len(workers.writes) > 1)
-    workers.end()
-    cluster.until(lambda: not workers.under_way())
-    cluster.check_answers()
 
 
 def _accept_all(file: Resource, token: int) -> bool:

@@ -27,8 +27,8 @@ function showForks(frame) {
   if (!server) $("forks").append(element("span", "faint", " with ostraka simulate --view"));
 }
 function showOrigin() {  // The way from the original run to this fork.
-  document.body.classList.toggle("embedded", parent !== window);
   if (!server) return;
+  document.body.classList.toggle("embedded", parent !== window);
   $("command").textContent = server.command;
   $("repeat").hidden = false;
   $("scenario").setAttribute("href", `/scenario${urlOf(interventions).slice(1)}`);

@@ -87,7 +87,7 @@ def write_labs(app: Sphinx, error: Exception | None) -> None:
 
 def mark_rules(app: Sphinx, document: nodes.document) -> None:
     """Give the tables of rules and their tests, and their columns, the classes for site.css."""
-    for table in document.findall(nodes.table) if app.env.docname.startswith(("protocols/", "semantics")) else ():
+    for table in document.findall(nodes.table):
         if "test_" in table.astext():
             table["classes"].append("rules")
             for heading in next(table.findall(nodes.row)).findall(nodes.entry):

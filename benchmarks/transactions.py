@@ -1,17 +1,18 @@
-"""Measures interactive transactions on sharded keyspaces, beside etcd's software transactional memory.
+"""Measures interactive transactions, beside etcd's software transactional memory.
 
     .venv/bin/python benchmarks/transactions.py [--rounds 3] [--seconds 4] [--callers 1,64] [--touched 1,2,5]
 
 A transaction reads some random keys one after the other, and then sets them. Both systems have three nodes, and the
 same Go program drives both. For etcd, it runs the transactions of etcd's client (`concurrency.NewSTM`), with a call for
-each request. For Ostraka, it uses the service `ostraka.v1.Transactions`, in a keyspace with one data group and in one
-with two. Each of its callers sends all requests to Ostraka on one stream (`Run`). With low contention there are 10,000
-keys, and with high contention 50. The systems alternate, one cluster at a time.
+each request. For Ostraka, it uses the service `ostraka.v1.Transactions`, in the default keyspace, and in sharded ones
+with one and two data groups. Each of its callers sends all requests to Ostraka on one stream (`Run`), and makes no
+reservations. With low contention there are 10,000 keys, and with high contention 50. The systems alternate, one cluster
+at a time.
 
 The CPU time of all nodes and that of the load program have a column each. The load program shares the machine with the
 nodes, so its CPU time limits the throughput, too.
 
-In theory, a commit of Ostraka takes one round if all its keys are in the ledger, which is the first data group. Any
+In theory, a commit of Ostraka takes one round in the default keyspace, or if all its keys are in the ledger. Any
 other commit takes two rounds before the reply: one to prepare the other group, and one to decide. A third round,
 `Resolve`, follows the reply. The groups of a node share one log. So with one caller, each node syncs this log once or
 three times for a transaction. With many callers, transactions share the syncs. etcd needs one round.
@@ -48,6 +49,7 @@ def main() -> None:
     parser.add_argument("--callers", type=numbers, default=(1, 64))
     parser.add_argument("--touched", type=numbers, default=(1, 2, 5), help="keys that a transaction reads and writes")
     parser.add_argument("--contention", choices=CONTENTION, help="only this one")
+    parser.add_argument("--keyspace", choices=["default", *KEYSPACES], help="only this one")
     options = parser.parse_args()
     directory = REPOSITORY / "build" / "bench"
     directory.mkdir(parents=True, exist_ok=True)
@@ -58,7 +60,7 @@ def main() -> None:
     for round_ in range(options.rounds):
         for system in (find_etcd(), find_ostraka()):
             with Cluster(system, directory) as cluster:
-                for name, filled in keyspaces(system, driver, cluster.nodes):
+                for name, filled in keyspaces(system, driver, cluster.nodes, options.keyspace):
                     for row in rows:
                         sample = measure(filled, cluster.nodes, row)
                         samples.setdefault((name, row), []).append(sample)
@@ -82,14 +84,19 @@ def main() -> None:
                 )
 
 
-def keyspaces(system: System, driver: Driver, nodes: list[Node]) -> Iterator[tuple[str, Driver]]:
+def keyspaces(system: System, driver: Driver, nodes: list[Node], only: str | None) -> Iterator[tuple[str, Driver]]:
     """The name of each keyspace to measure, with a driver for it. All keys are written once."""
     if system.name == "etcd":
         driver.fill(nodes)
         yield "etcd", driver
         return
+    if only in (None, "default"):
+        driver.fill(nodes)
+        yield "ostraka, default keyspace", replace(driver, options=("-keyspace=default",))
     endpoints = ",".join(node.client_url for node in nodes)
     for name, flags in KEYSPACES.items():
+        if only not in (None, name):
+            continue
         create = [system.command[0], "keyspace", "create", name, "--sharded", *flags, "--endpoints", endpoints]
         subprocess.run(create, check=True, capture_output=True)
         of_keyspace = replace(driver, options=(f"-keyspace={name}",))

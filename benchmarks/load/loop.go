@@ -85,6 +85,7 @@ type caller struct {
 	answered   int
 	latencies  []int64           // In microseconds, of the requests answered after the warm-up.
 	stream     grpc.ClientStream // For interactive transactions of Ostraka: see transactions.go.
+	commits    uint64            // The number of commits on that stream.
 }
 
 // closedLoop runs the workload. What goes wrong with a request is part of its report, not an error of its own.

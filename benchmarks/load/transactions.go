@@ -31,8 +31,9 @@ func (w workload) context() context.Context {
 
 // transact runs one interactive transaction: it reads some random keys, and then sets them.
 //
-// On a sharded keyspace it is one of Ostraka, otherwise one of etcd's software transactional memory, which etcd's own
-// client has. Both read at the revision of their first read, and run again after a conflict.
+// With the name of a keyspace, which may be "default", it is one of Ostraka. Otherwise it is one of etcd's software
+// transactional memory, which etcd's own client has. Both read at the revision of their first read, and run again
+// after a conflict.
 func (c *caller) transact(l *loop) error {
 	keys := make([]string, 0, l.work.touched)
 	for len(keys) < l.work.touched {
@@ -71,7 +72,7 @@ func (c *caller) transact(l *loop) error {
 		if first == 0 {
 			first = start
 		}
-		err := c.commit(l.ctx, start, first, request, keys)
+		err := c.commit(l, start, first, request, keys)
 		if grpcstatus.Code(err) != codes.Aborted {
 			return err
 		}
@@ -81,11 +82,12 @@ func (c *caller) transact(l *loop) error {
 // read reads a key at this revision, or the newest one if it is 0. It returns the revision that it has read.
 func (c *caller) read(l *loop, key string, revision int64) (int64, error) {
 	query := etcdserverpb.RangeRequest{Key: []byte(key), Revision: revision}
+	query.Serializable = revision != 0 && l.work.keyspace == defaultKeyspace // As in etcd's STM.
 	message, err := query.Marshal()
 	if err != nil {
 		return 0, err
 	}
-	if message, err = c.ask(l.ctx, runRange, message); err != nil {
+	if message, err = c.ask(l, runRange, message); err != nil {
 		return 0, err
 	}
 	var reply etcdserverpb.RangeResponse
@@ -99,7 +101,7 @@ func (c *caller) read(l *loop, key string, revision int64) (int64, error) {
 }
 
 // commit sends a CommitRequest. This and the other messages are defined in api/protocols/keyspaces.proto.
-func (c *caller) commit(ctx context.Context, start, first int64, request []byte, keys []string) error {
+func (c *caller) commit(l *loop, start, first int64, request []byte, keys []string) error {
 	message := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), uint64(start))
 	message = protowire.AppendVarint(protowire.AppendTag(message, 2, protowire.VarintType), uint64(first))
 	message = protowire.AppendBytes(protowire.AppendTag(message, 3, protowire.BytesType), request)
@@ -109,7 +111,11 @@ func (c *caller) commit(ctx context.Context, start, first int64, request []byte,
 		write := protowire.AppendString(protowire.AppendTag(read, 2, protowire.BytesType), c.value)
 		message = protowire.AppendBytes(protowire.AppendTag(message, 5, protowire.BytesType), write)
 	}
-	_, err := c.ask(ctx, runCommit, message)
+	if l.work.keyspace == defaultKeyspace {
+		c.commits++
+		message = protowire.AppendVarint(protowire.AppendTag(message, 7, protowire.VarintType), c.commits)
+	}
+	_, err := c.ask(l, runCommit, message)
 	return err
 }
 
@@ -120,8 +126,12 @@ const (
 )
 
 // ask sends a request on the caller's stream of ostraka.v1.Transactions/Run, and returns the response.
-func (c *caller) ask(ctx context.Context, field protowire.Number, request []byte) ([]byte, error) {
+func (c *caller) ask(l *loop, field protowire.Number, request []byte) ([]byte, error) {
 	if c.stream == nil {
+		ctx, err := c.withSession(l)
+		if err != nil {
+			return nil, err
+		}
 		both := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 		stream, err := c.client.ActiveConnection().NewStream(
 			ctx, both, "/ostraka.v1.Transactions/Run", grpc.ForceCodec(encoded{}))
@@ -151,6 +161,25 @@ func (c *caller) ask(ctx context.Context, field protowire.Number, request []byte
 	}
 	code, _ := protowire.ConsumeVarint(response[1:]) // The first field of RunError.
 	return nil, grpcstatus.Errorf(codes.Code(code), "%q", response)
+}
+
+const defaultKeyspace = "default"
+
+// withSession is the context of a stream. In the default keyspace, it names a new session.
+func (c *caller) withSession(l *loop) (context.Context, error) {
+	if l.work.keyspace != defaultKeyspace {
+		return l.ctx, nil
+	}
+	var reply []byte
+	err := c.client.ActiveConnection().Invoke(
+		l.ctx, "/ostraka.v1.Sessions/Register", []byte{}, &reply, grpc.ForceCodec(encoded{}))
+	if err != nil {
+		return nil, err
+	}
+	_, _, header := protowire.ConsumeField(reply)
+	session, _ := protowire.ConsumeVarint(reply[header+1:])
+	return metadata.AppendToOutgoingContext(
+		l.ctx, "ostraka-client", fmt.Sprint(session), "ostraka-request", "1", "ostraka-acked", "0"), nil
 }
 
 // encoded is the codec of messages that are encoded already.

@@ -15,7 +15,7 @@ OstrakaError
 │   ├── TooFewReplicas   too few replicas of a bucket could be reached; the message names R, W or durable W
 │   ├── Refused          the request is invalid, or invalid in the present state of the database
 │   │   ├── Compacted, FutureRevision, KeyNotFound, DuplicateKey, TooManyOperations, TooLarge,
-│   │   │   LeaseNotFound, LeaseExists, PermissionDenied, Unauthenticated, NotSupported
+│   │   │   LeaseNotFound, LeaseExists, AlreadyExists, PermissionDenied, Unauthenticated, NotSupported
 │   │   └── NotOwner     `Lost`, and nothing was done
 │   └── Unavailable      no endpoint could be reached, so the request was not sent
 │       └── TlsError     the reason is a certificate, or http:// instead of https://
@@ -123,6 +123,10 @@ class LeaseNotFound(Refused):
 
 class LeaseExists(Refused):
     """A lease with the requested id exists already."""
+
+
+class AlreadyExists(Refused):
+    """A collection has a row with this key, or with these values in a unique index."""
 
 
 class PermissionDenied(Refused):

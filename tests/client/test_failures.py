@@ -364,9 +364,7 @@ def test_valid_endpoints(text: str, address: tuple[str, int, bool | None]) -> No
     assert parse_endpoint(text) == address
 
 
-@pytest.mark.parametrize(
-    "wrong", ["localhost:2379", [], ["localhost"], ["ftp://h:1"], ["unix://"], ["h:x"], ["h:99999"], [":1"]]
-)
+@pytest.mark.parametrize("wrong", [" , ", [], ["localhost"], ["ftp://h:1"], ["unix://"], ["h:x"], ["h:99999"], [":1"]])
 def test_invalid_endpoints_are_refused(wrong) -> None:
     with pytest.raises(ValueError, match="endpoint"):
         AsyncClient(wrong)

@@ -15,7 +15,14 @@ from ostraka.cli.__main__ import main
 from tests.conftest import CONSENSUS
 from tests.releases import BLOCK, RELEASES, ROOT, read
 
-PAGES = ("README.md", "docs/client.md", "docs/consistency.md", "docs/recipes.md", "docs/sagas.md")
+PAGES = (
+    "README.md",
+    "docs/client.md",
+    "docs/collections.md",
+    "docs/consistency.md",
+    "docs/recipes.md",
+    "docs/sagas.md",
+)
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 
 pytestmark = pytest.mark.process
@@ -44,7 +51,7 @@ def test_an_example_runs(example: str, endpoint: str, is_etcd: bool) -> None:
         assert main(["del", "--prefix", "", "--keyspace", "bank", "--endpoints", endpoint]) == 0
     command = [sys.executable, "-W", "error", "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    if is_etcd and (".session(" in example or "keyspace=" in example):
+    if is_etcd and (".session(" in example or ".transaction" in example or "keyspace=" in example):
         assert "NotSupported" in done.stderr, done.stderr
         return
     assert done.returncode == 0 and not done.stderr, done.stderr

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 
 import pytest
 
@@ -191,3 +192,14 @@ def test_clients_share_a_thread_and_the_last_one_ends_it(endpoint: str) -> None:
     other.put("b")
     other.close()
     assert threading.active_count() == before
+
+
+def test_a_scan_continues_after_a_key_in_both_directions(endpoint: str) -> None:
+    with Client(endpoint) as client:
+        keys = [b"\0", b"a", b"b", b"b\0", b"b1", b"b2", b"c"]
+        for key in keys:
+            client.put(key, ttl=600)
+        for prefix, after, reverse in product((b"", b"b"), (None, b"", *keys, b"z"), (False, True)):
+            later = [key for key in keys if after is None or (key < after if reverse else key > after)]
+            found = [pair.key for pair in client.scan(prefix=prefix, after=after, reverse=reverse, page=2)]
+            assert found == sorted((key for key in later if key.startswith(prefix)), reverse=reverse)

@@ -152,6 +152,13 @@ async def test_puts_that_need_the_former_value() -> None:
             await t.put("a", "x", lease=7)
 
 
+async def test_a_sum_in_a_sharded_keyspace_is_a_read_and_a_put() -> None:
+    keyspace = Keyspace(n="1")
+    async with keyspace.server() as member, connect(member) as client, client.transaction() as t:
+        await t.add("n", 2)
+    assert keyspace.values == {"n": "3"} and keyspace.commits[0].reads[0].key == b"n"
+
+
 # ---- Random transactions, compared with a dict -----------------------------------------------------------------------
 
 
@@ -310,14 +317,11 @@ async def test_a_snapshot_that_is_gone_is_a_clear_error() -> None:
                 await t.get("alice")
 
 
-async def test_a_transaction_needs_a_sharded_keyspace() -> None:
-    async with Server() as member, AsyncClient([member.endpoint]) as client:
-        with pytest.raises(NotSupported, match="keyspace="):
-            client.transaction()
-        async with connect(member) as client:
-            for call in (client.put("k"), client.watch("k").begin(), client.get("k")):
-                with pytest.raises(NotSupported, match="no sharded keyspaces"):
-                    await call
+async def test_a_server_without_sharded_keyspaces_is_not_used_for_one() -> None:
+    async with Server() as member, connect(member) as client:
+        for call in (client.put("k"), client.watch("k").begin(), client.get("k")):
+            with pytest.raises(NotSupported, match="no sharded keyspaces"):
+                await call
     assert not member.calls, "a server that ignores the keyspace gets no request"
     with pytest.raises(ValueError, match="invalid characters"):
         AsyncClient(keyspace="a\n")

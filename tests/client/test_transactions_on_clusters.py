@@ -27,7 +27,8 @@ MIN_LOST_ANSWERS = 20  # The test continues until the proxies have lost this num
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces"),
+    pytest.mark.skipif(CONSENSUS == "pbft", reason="three PBFT members survive no fault"),
+    pytest.mark.parametrize("keyspace", ["bank", "default"]),
 ]
 
 
@@ -59,23 +60,23 @@ async def earn(client: AsyncClient, account: str, times: int) -> None:
             await asyncio.sleep(0.1)
 
 
-async def balances(cluster: Cluster) -> dict[str, int]:
+async def balances(cluster: Cluster, keyspace: str) -> dict[str, int]:
     """The money on each account."""
-    async with AsyncClient(cluster.endpoints, keyspace="bank", timeout=30) as client:
+    async with AsyncClient(cluster.endpoints, keyspace=keyspace, timeout=30) as client:
         return {pair.key.decode(): int(pair.value) for pair in (await client.get_prefix("")).kvs}
 
 
-async def test_lost_replies_cause_no_lost_or_doubled_transfer(three: Cluster) -> None:
+async def test_lost_replies_cause_no_lost_or_doubled_transfer(three: Cluster, keyspace: str) -> None:
     dice, total = Random(1), 0
     async with AsyncExitStack() as stack:
         proxies = [await stack.enter_async_context(Proxy(endpoint, dice, 15)) for endpoint in three.endpoints]
         endpoints = [proxy.endpoint for proxy in proxies]
-        client = await stack.enter_async_context(AsyncClient(endpoints, keyspace="bank", timeout=60))
+        client = await stack.enter_async_context(AsyncClient(endpoints, keyspace=keyspace, timeout=60))
         while sum(proxy.lost_answers for proxy in proxies) < MIN_LOST_ANSWERS:
             await asyncio.gather(*(earn(client, f"worker/{number}", 5) for number in range(WORKERS)))
             total += 5
     expected = {f"worker/{number}": total for number in range(WORKERS)}
-    assert await balances(three) == {"bank": -total * WORKERS, **expected}
+    assert await balances(three, keyspace) == {"bank": -total * WORKERS, **expected}
 
 
 def kill(cluster: Proxied, node: MemberProcess) -> None:
@@ -97,22 +98,24 @@ def cut_off(cluster: Proxied, node: MemberProcess) -> None:
 
 @pytest.mark.parametrize("fail", [kill, pause, cut_off])
 async def test_a_failed_member_causes_no_lost_or_doubled_transfer(
-    three: Proxied, fail: Callable[[Proxied, MemberProcess], None]
+    three: Proxied, keyspace: str, fail: Callable[[Proxied, MemberProcess], None]
 ) -> None:
     """The member leads one of the groups, and coordinates a third of the transactions."""
     accounts = [f"{fail.__name__}/{number}" for number in range(WORKERS)]
-    async with AsyncClient(three.endpoints, keyspace="bank", timeout=60) as client:
+    async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=60) as client:
         earning = [asyncio.create_task(earn(client, account, 20)) for account in accounts]
         await earn(client, f"{fail.__name__}/first", 1)
         await asyncio.to_thread(fail, three, three.nodes[0])
         await asyncio.gather(*earning)
-    after = await balances(three)
+    after = await balances(three, keyspace)
     assert [after[account] for account in accounts] == [20] * WORKERS
     assert sum(after.values()) == 0
 
 
-async def test_a_transaction_succeeds_although_others_always_change_what_it_reads(three: Cluster) -> None:
-    async with AsyncClient(three.endpoints, keyspace="bank", timeout=60) as client:
+async def test_a_transaction_succeeds_although_others_always_change_what_it_reads(
+    three: Cluster, keyspace: str
+) -> None:
+    async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=60) as client:
 
         async def write(key: str) -> None:
             while True:

@@ -186,3 +186,15 @@ def test_our_client_gets_correct_replies_while_a_member_lies(start) -> None:
         client.put("k", "last")
         found = client.get("k")
         assert found is not None and found.value == b"last" and found.version == 6
+        seen = []
+
+        @client.transactional
+        def move(t) -> None:
+            seen.append(t.get("k").value)
+            if len(seen) == 1:
+                client.put("k", "changed")
+            t.put("copy", seen[-1], ttl=600)
+            t.add("copies", 1)
+
+        move()
+        assert [pair.value for pair in client.scan(prefix="cop")] == [b"1", b"changed"] and len(seen) == 2

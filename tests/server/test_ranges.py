@@ -98,6 +98,14 @@ def test_a_page_without_a_count_does_not_change_later_counts(world):
     assert asked(world, all_keys(limit=3)).count == KEYS
 
 
+@pytest.mark.parametrize("revision", [0, 1 + KEYS])
+def test_a_backward_page_without_a_count_reads_only_its_keys(world, revision):
+    world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=b"k%05d" % (KEYS - 2)))
+    request = all_keys(limit=3, sort_order="DESCEND", revision=revision)
+    page = world.decided(RANGE, request, **{ranges.UNCOUNTED: "1"})  # It needs no further turn.
+    assert page.more and page.kvs == asked(world, request).kvs
+
+
 def test_a_long_range_supports_revision_count_limit_and_order(world):
     past = asked(world, all_keys(revision=1 + KEYS))
     assert {kv.value for kv in past.kvs} == {b"0"} and past.count == KEYS

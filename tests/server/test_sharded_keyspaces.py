@@ -592,7 +592,6 @@ def test_large_commits_on_streams_wait_for_other_large_requests(world, monkeypat
 def test_a_stream_for_transactions_ends_with_a_reason(world):
     invalid = world.stream(RUN, etcd.RunRequest(), **ORDERS)
     assert invalid.outcome.status == Status.INVALID_ARGUMENT and "neither" in invalid.outcome.message
-    assert "names no sharded keyspace" in world.stream(RUN).outcome.message
     stopped = world.stream(RUN, etcd.RunRequest(range=GET), **ORDERS)
     world.member.stop()
     world.settle()
@@ -639,7 +638,22 @@ def test_a_stream_ends_if_its_keyspace_was_deleted(world):
     assert stream.outcome.status == Status.NOT_FOUND and "was deleted" in stream.outcome.message
 
 
-def test_a_commit_needs_a_sharded_keyspace(world):
+def test_only_the_default_keyspace_adds_and_a_repeated_number_on_its_stream_adds_once(world):
+    def adding(number):
+        writes = [etcd.Write(key=b"n", add=True, amount=5)]
+        return etcd.CommitRequest(request=REQUEST_ID, writes=writes, number=number)
+
+    assert world.end(COMMIT, adding(0), **ORDERS)[0] == Status.UNIMPLEMENTED
+    client = world.decided("/ostraka.v1.Sessions/Register", etcd.RegisterRequest()).client
+    session = {"ostraka-client": str(client), "ostraka-request": "1", "ostraka-acked": "0"}
+    commits = [etcd.RunRequest(commit=adding(number)) for number in (0, 1, 1, 2)]
+    stream = world.stream(RUN, *commits, etcd.RunRequest(range=etcd.RangeRequest(key=b"n")), **session)
+    for _ in commits:
+        world.settle()
+    assert "positive number" in stream.heard[0].error.message and stream.heard[4].range.kvs[0].value == b"10"
+
+
+def test_a_commit_needs_a_sharded_keyspace_or_a_session(world):
     for metadata in ({}, {KEYSPACE: "default"}):
         status, text = world.end(COMMIT, etcd.CommitRequest(request=REQUEST_ID), **metadata)
         assert status == Status.INVALID_ARGUMENT and "names no sharded keyspace" in text

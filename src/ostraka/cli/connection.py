@@ -4,23 +4,14 @@ from __future__ import annotations
 
 import argparse
 import getpass
-import os
 import ssl
 from collections.abc import Sequence
 from typing import Any, Final
 
 from ostraka.client import Client
+from ostraka.client.environment import VARIABLES, option
 from ostraka.client.login import Login
 from ostraka.client.tls import Tls
-
-VARIABLES: Final = {
-    "cacert": "OSTRAKA_CACERT",
-    "cert": "OSTRAKA_CERT",
-    "cert_key": "OSTRAKA_KEY",
-    "user": "OSTRAKA_USER",
-    "password": "OSTRAKA_PASSWORD",
-}
-"""The environment variable of each option. A password in a variable is not visible in the list of processes."""
 
 KEY_OPTIONS: Final = ("--key", "--cert-key")
 SECRET_OPTIONS: Final = ("--user", "--password", "--new-user-password", "--auth-jwt-token")
@@ -57,7 +48,7 @@ def add_login_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _set_defaults(parser: argparse.ArgumentParser, *names: str) -> None:
-    parser.set_defaults(**{name: os.environ.get(VARIABLES[name]) or None for name in names})
+    parser.set_defaults(**{name: option(name) for name in names})
 
 
 def complete_tls(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:

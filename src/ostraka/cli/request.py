@@ -24,6 +24,7 @@ from ostraka.cli.serve.settings import duration_argument, quotes_error
 from ostraka.client import Client
 from ostraka.client.channel import Metadata
 from ostraka.client.endpoints import parse_endpoint
+from ostraka.client.environment import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
@@ -31,8 +32,6 @@ from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
 from ostraka.text import WIDE_MARKS, decode_text, printable
 
-DEFAULT_ENDPOINTS = "127.0.0.1:2379"
-ENDPOINTS_VARIABLE = "OSTRAKA_ENDPOINTS"
 DEFAULT_TIMEOUT = 5.0  # Seconds to wait for a reply.
 RECONNECT_PAUSE = 0.1  # Seconds between two attempts to connect.
 DONE, NOT_DONE, WRONG_USAGE, OUTCOME_UNKNOWN = 0, 1, 2, 3  # Exit codes.

@@ -8,7 +8,8 @@
 - `results`       return values;
 - `session`       writes that are retried, and executed once; reads that show them;
 - `levels`        the consistency levels of reads;
-- `transactions`  interactive transactions on sharded keyspaces;
+- `transactions`  interactive transactions;
+- `collections`   typed rows with indexes;
 - `watch`         events of a range;
 - `lease`         leases, their renewal, and their loss;
 - `locks`         locks and elections;
@@ -16,11 +17,12 @@
 - `endpoints`     the servers, their health, and the connections to them;
 - `channel`       a connection to one server;
 - `tls`           the settings for TLS, and the causes of failed handshakes; `credentials` reads the certificates;
+- `environment`   the variables that name a cluster;
 - `login`         the user, the token, and new logins;
 - `outcomes`      conversion of failed calls to errors;
 - `bft`           calls and watches for PBFT clusters, whose replies are confirmed by f + 1 members.
 
-The errors are in `ostraka.errors`. The classes for buckets are loaded at their first use.
+The errors are in `ostraka.errors`. The classes for buckets and collections are loaded at their first use.
 """
 
 from importlib import import_module
@@ -59,10 +61,13 @@ from ostraka.client.watch import AsyncWatch, Bookmark, Event, EventKind
 if TYPE_CHECKING:
     from ostraka.client.blocking_buckets import Bucket
     from ostraka.client.buckets import AsyncBucket, BucketSession
+    from ostraka.client.collections.asynchronous import AsyncCollection, Page, RowChange, unique
+    from ostraka.client.collections.blocking import Collection
 
 __all__ = [
     "AsyncBucket",
     "AsyncClient",
+    "AsyncCollection",
     "AsyncElection",
     "AsyncLeadership",
     "AsyncLease",
@@ -75,6 +80,7 @@ __all__ = [
     "Bucket",
     "BucketSession",
     "Client",
+    "Collection",
     "CreateRevision",
     "Delete",
     "DeleteResult",
@@ -91,9 +97,11 @@ __all__ = [
     "Member",
     "ModRevision",
     "Order",
+    "Page",
     "Put",
     "PutResult",
     "RangeResult",
+    "RowChange",
     "Session",
     "SortBy",
     "Status",
@@ -103,13 +111,19 @@ __all__ = [
     "Value",
     "Version",
     "Watch",
+    "unique",
 ]
 
-_BUCKETS: Final = {"AsyncBucket": "buckets", "Bucket": "blocking_buckets", "BucketSession": "buckets"}
-"""The classes for buckets, with their modules."""
+_LOADED_LATER: Final = {
+    **dict.fromkeys(("AsyncBucket", "BucketSession"), "buckets"),
+    **dict.fromkeys(("AsyncCollection", "Page", "RowChange", "unique"), "collections.asynchronous"),
+    "Bucket": "blocking_buckets",
+    "Collection": "collections.blocking",
+}
+"""The names for buckets and collections, with their modules."""
 
 
 def __getattr__(name: str) -> Any:
-    if name in _BUCKETS:
-        return getattr(import_module(f"ostraka.client.{_BUCKETS[name]}"), name)
+    if name in _LOADED_LATER:
+        return getattr(import_module(f"ostraka.client.{_LOADED_LATER[name]}"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -12,7 +12,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, overload
 
 from ostraka.api import etcd
-from ostraka.client import results
+from ostraka.client import environment, results
 from ostraka.client.calls import Calls
 from ostraka.client.endpoints import UNIX, Endpoints, parse_endpoint
 from ostraka.client.kv import AsyncKV
@@ -24,7 +24,7 @@ from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.session import AsyncSession
 from ostraka.client.tls import Tls
-from ostraka.client.transactions import Answer, Arguments, AsyncFunction, AsyncTransaction, Attempts
+from ostraka.client.transactions import Answer, Arguments, AsyncFunction, AsyncTransaction, Attempts, CommitSessions
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict, OstrakaError
 from ostraka.model.consistency import Consistency
@@ -32,6 +32,8 @@ from ostraka.model.consistency import Consistency
 if TYPE_CHECKING:
     from ostraka.client.buckets import AsyncBucket, BucketSession
     from ostraka.client.channel import Metadata
+    from ostraka.client.collections.asynchronous import AsyncCollection, Unique
+    from ostraka.client.collections.row_types import Names, Row
 
 MEMBERS: Final = "/etcdserverpb.Cluster/MemberList"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
@@ -50,7 +52,7 @@ class AsyncClient(AsyncKV):
 
     def __init__(
         self,
-        endpoints: Sequence[str] = ("127.0.0.1:2379",),
+        endpoints: Sequence[str] | str | None = None,
         *,
         timeout: float = 5.0,
         sync_every: float = 0.0,
@@ -65,7 +67,10 @@ class AsyncClient(AsyncKV):
         password: str = "",
         token: str = "",
     ) -> None:
-        """`endpoints`: a list of `host:port`, `https://host:port` or `unix://path`.
+        """`endpoints`: a list of `host:port`, `https://host:port` or `unix://path`, or one text with commas.
+
+        Without endpoints, the client reads the variables of the command line: `OSTRAKA_ENDPOINTS` (default:
+        127.0.0.1:2379), and those for TLS and login whose arguments are missing.
 
         `timeout`: maximum seconds for a call.
         `sync_every`: seconds between automatic calls of `sync()`; 0: never.
@@ -85,8 +90,16 @@ class AsyncClient(AsyncKV):
 
         Raises ValueError for invalid arguments, and ConfigurationError if a file can't be read or is not valid.
         """
+        if endpoints is None:  # Other clients may talk to another cluster, which must not get the password.
+            endpoints = environment.endpoints()
+            if verify is True:
+                ca_cert = ca_cert or environment.option("cacert")
+            if cert is None and not isinstance(verify, ssl.SSLContext):
+                cert, cert_key = environment.option("cert"), cert_key or environment.option("cert_key")
+            if not token and cluster_keys is None:
+                user, password = environment.complete_login(user, password)
         if isinstance(endpoints, str):
-            raise ValueError(f'endpoints must be a list: ["{endpoints}"]')
+            endpoints = [each.strip() for each in endpoints.split(",") if each.strip()]
         login = Login(user, password, token) if user or password or token else None
         if login is not None and cluster_keys is not None:
             raise ValueError("PBFT clusters have no users: omit user, password and token")
@@ -96,11 +109,12 @@ class AsyncClient(AsyncKV):
             raise ValueError(f"{keyspace!r} is not the name of a keyspace: it contains invalid characters")
         uses_tls = ca_cert or cert or cert_key or server_name or verify is not True
         tls = Tls(ca_cert, cert, cert_key, server_name, verify) if uses_tls else None
-        self._calls: Final = (
+        self._calls = (
             Calls(Endpoints(endpoints, tls), timeout, self._begin, login, keyspace)
             if cluster_keys is None
             else create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys)
         )
+        self._commit_sessions: Final = CommitSessions(self._calls)
         self._sync_every: Final = sync_every
 
     @property
@@ -176,15 +190,18 @@ class AsyncClient(AsyncKV):
         return AsyncSession(self._calls, Level(consistency, max_staleness), token)
 
     def transaction(self) -> AsyncTransaction:
-        """An interactive transaction on a sharded keyspace. It commits at the end of the block: see `AsyncTransaction`.
+        """An interactive transaction. It commits at the end of the block: see `AsyncTransaction`.
 
             async with client.transaction() as t:
                 seats = int((await t.get("seats")).value)
                 await t.put("seats", str(seats - 1))
 
-        Raises NotSupported if the client has no `keyspace`.
+        For retries after a conflict, use `transactional`.
         """
-        return AsyncTransaction(self._calls, Attempts())
+        return self._attempt(Attempts())
+
+    def _attempt(self, attempts: Attempts) -> AsyncTransaction:
+        return AsyncTransaction(self._calls, attempts, self._commit_sessions)
 
     def transactional(
         self, function: AsyncFunction[Arguments, Answer]
@@ -205,7 +222,7 @@ class AsyncClient(AsyncKV):
             attempts = Attempts()
             while True:
                 try:
-                    async with AsyncTransaction(self._calls, attempts) as transaction:
+                    async with self._attempt(attempts) as transaction:
                         return await function(transaction, *args, **kwargs)
                 except Conflict as conflict:
                     pause = attempts.pause_after(conflict)
@@ -264,6 +281,19 @@ class AsyncClient(AsyncKV):
             return watch  # The watch starts when it is first used in an event loop.
         self._calls.wait_for_watch(watch.begin())
         return watch
+
+    def collection(
+        self, name: str, row_class: type[Row], *, key: Names, indexes: Sequence[Names | Unique] = ()
+    ) -> AsyncCollection[Row]:
+        """Rows of a dataclass, a msgspec Struct or a pydantic model: see `AsyncCollection`. This sends no request.
+
+            orders = client.collection("orders", Order, key="id", indexes=["customer", unique("email")])
+
+        The key and each index are the name of a field, or a tuple of names.
+        """
+        from ostraka.client.collections.asynchronous import AsyncCollection
+
+        return AsyncCollection(self, name, row_class, key, indexes)
 
     def bucket(
         self,

@@ -25,6 +25,9 @@ from ostraka.errors import Conflict
 if TYPE_CHECKING:
     from ostraka.client.blocking_buckets import Bucket
     from ostraka.client.buckets import BucketSession
+    from ostraka.client.collections.asynchronous import Unique
+    from ostraka.client.collections.blocking import Collection
+    from ostraka.client.collections.row_types import Names, Row
 
 Item = TypeVar("Item")
 
@@ -56,6 +59,8 @@ class BasicKV(BlockingWrapper[AnyBasicKV]):
         end: Key | None = None,
         *,
         prefix: Key | None = None,
+        after: Key | None = None,
+        reverse: bool = False,
         revision: int = 0,
         page: int = PAGE,
         keys_only: bool = False,
@@ -69,6 +74,8 @@ class BasicKV(BlockingWrapper[AnyBasicKV]):
             key,
             end,
             prefix=prefix,
+            after=after,
+            reverse=reverse,
             revision=revision,
             page=page,
             keys_only=keys_only,
@@ -110,6 +117,9 @@ class Transaction(BasicKV[AsyncTransaction], BlockingContext[AsyncTransaction]):
     def revision(self) -> int:
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
         return self._wrapped.revision
+
+    add = blocking(AsyncTransaction.add)
+    require = blocking(AsyncTransaction.require)
 
 
 Function = Callable[Concatenate[Transaction, Arguments], Answer]
@@ -273,7 +283,7 @@ class Client(KV[AsyncClient]):
 
     def __init__(
         self,
-        endpoints: Sequence[str] = ("127.0.0.1:2379",),
+        endpoints: Sequence[str] | str | None = None,
         *,
         timeout: float = 5.0,
         sync_every: float = 0.0,
@@ -336,7 +346,7 @@ class Client(KV[AsyncClient]):
         return Session(session, self._thread)
 
     def transaction(self) -> Transaction:
-        """An interactive transaction on a sharded keyspace: see `AsyncClient.transaction`.
+        """An interactive transaction: see `AsyncClient.transaction`.
 
         with client.transaction() as t:
             seats = int(t.get("seats").value)
@@ -352,7 +362,7 @@ class Client(KV[AsyncClient]):
             attempts = Attempts()
             while True:
                 try:
-                    with Transaction(AsyncTransaction(self._wrapped._calls, attempts), self._thread) as transaction:
+                    with Transaction(self._wrapped._attempt(attempts), self._thread) as transaction:
                         return function(transaction, *args, **kwargs)
                 except Conflict as conflict:
                     pause = attempts.pause_after(conflict)
@@ -401,6 +411,14 @@ class Client(KV[AsyncClient]):
         """The events of a key or a range: see `AsyncClient.watch`. The watch is created when this returns."""
         request = create_request(key, end, prefix, start_revision, prev_kv, puts, deletes)
         return Watch(AsyncWatch[Any](self._wrapped._calls, request, bookmarks), self._thread).__enter__()
+
+    def collection(
+        self, name: str, row_class: type[Row], *, key: Names, indexes: Sequence[Names | Unique] = ()
+    ) -> Collection[Row]:
+        """Typed rows with indexes: see `AsyncClient.collection`."""
+        from ostraka.client.collections.blocking import Collection
+
+        return Collection(self._wrapped.collection(name, row_class, key=key, indexes=indexes), self._thread)
 
     def bucket(
         self,

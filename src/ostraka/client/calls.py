@@ -53,6 +53,9 @@ _BEFORE_WATCHES: Final = (KEEP_ALIVE, AUTHENTICATE, KEYSPACES)
 
 A lease could expire while its renewal waits. The others can't wait, because the watches wait for them."""
 
+UNCOUNTED: Final = (("ostraka-uncounted", "1"),)
+"""The metadata of a range with a limit whose reply needs no `count`."""
+
 READS: Final = frozenset(
     (
         "/etcdserverpb.KV/Range",
@@ -124,6 +127,8 @@ OnAttempt = Callable[[str, str, Any, "Metadata"], Ended]
 class Calls:
     """Calls to the endpoints of a cluster, from one event loop of one process."""
 
+    has_session = False  # True if each call is executed once, without an `AsyncSession`.
+
     def __init__(
         self,
         endpoints: Endpoints,
@@ -139,6 +144,7 @@ class Calls:
         self.endpoints: Final = endpoints
         self.login: Final = login
         self.metadata: Final = (("ostraka-keyspace", keyspace),) if keyspace else ()  # For all calls and streams.
+        self.is_sharded: Final = keyspace not in ("", "default")
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
         self.timeout: Final = _positive(timeout)
         self._on_first: Final = on_first
@@ -243,7 +249,7 @@ class Calls:
 
     async def read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
         """The reply to a read with a consistency level."""
-        metadata = level.metadata()
+        metadata = level.metadata() if level.is_counted else [*level.metadata(), *UNCOUNTED]
         if not metadata:
             return await self.unary(path, request, timeout, writes=False)
         outcome = await self._successful_outcome(path, request, timeout, False, False, metadata)

@@ -8,9 +8,10 @@ from typing import Any, Final, Self
 
 from ostraka.api import etcd
 from ostraka.client import results
-from ostraka.client.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE
+from ostraka.client.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
+from ostraka.client.lease import check_ttl, grant_unrenewed
 from ostraka.client.levels import Level
-from ostraka.client.operations import BoundTxn, Delete, Get, Key, Put, Txn, ValueData
+from ostraka.client.operations import LAST_KEY, BoundTxn, Delete, Get, Key, Put, Txn, ValueData, as_bytes
 from ostraka.client.results import DeleteResult, KeyValue, Order, PutResult, RangeResult, SortBy, TxnResult
 from ostraka.errors import FutureRevision
 
@@ -35,30 +36,46 @@ class AsyncBasicKV:
     Methods that only read raise NotExecuted or a subclass. Others may also raise OutcomeUnknown or a subclass.
     """
 
+    _calls: Calls
+
     async def _read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
         raise NotImplementedError
 
     async def _read_page(self, request: Any, timeout: float | None, level: Level) -> Any:
         """Read a page of a scan. Its caller does not use `count`."""
+        level.is_counted = False
         return await self._read(RANGE, request, timeout, level)
 
     async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
         raise NotImplementedError
+
+    async def _put(self, request: Any, ttl: int | None, timeout: float | None) -> Any:
+        if ttl is not None:
+            request.lease = await grant_unrenewed(self._calls, ttl, timeout)
+        return await self._write(PUT, request, timeout)
 
     async def put(
         self,
         key: Key,
         value: ValueData = b"",
         *,
+        ttl: int | None = None,
         lease: int = 0,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
         timeout: float | None = None,
     ) -> PutResult:
-        """Set a key. `ignore_value`, `ignore_lease`: keep the value or lease of the key, which must exist."""
+        """Set a key. `ttl`: it is deleted after these seconds. `lease`: it is deleted with the lease of this id.
+
+        `ignore_value`, `ignore_lease`: keep the value or lease of the key, which must exist.
+        """
         request = Put(key, value, lease, prev_kv, ignore_value, ignore_lease).message()
-        return results.put_result(await self._write(PUT, request, timeout))
+        if ttl is not None:
+            check_ttl(ttl)
+            if lease or ignore_lease:
+                raise ValueError("a key with a ttl gets a new lease: omit lease and ignore_lease")
+        return results.put_result(await self._put(request, ttl, timeout))
 
     async def get(
         self,
@@ -152,6 +169,8 @@ class AsyncBasicKV:
         end: Key | None = None,
         *,
         prefix: Key | None = None,
+        after: Key | None = None,
+        reverse: bool = False,
         revision: int = 0,
         page: int = PAGE,
         keys_only: bool = False,
@@ -162,11 +181,17 @@ class AsyncBasicKV:
     ) -> AsyncScan:
         """All keys of a range in order, read in pages of `page` keys, all at one revision.
 
+        `reverse`: begin with the last key. `after`: continue an earlier scan whose last key was this one.
+
         The revision is `revision`, or that of the first page. `timeout` is for each page. Raises Compacted
         while iterating if that revision is compacted meanwhile.
         """
-        query = Get(key, end, prefix, page, revision, keys_only=keys_only, serializable=serializable)
-        return AsyncScan(self, query.message(), timeout, Level(consistency, max_staleness))
+        order = Order.DESCEND if reverse else Order.NONE
+        query = Get(key, end, prefix, page, revision, order, keys_only=keys_only, serializable=serializable)
+        scan = AsyncScan(self, query.message(), timeout, Level(consistency, max_staleness))
+        if after is not None:
+            scan._continue_after(as_bytes(after))
+        return scan
 
     async def delete(
         self,
@@ -231,8 +256,19 @@ class AsyncScan:
             self._page = [results.key_value(kv) for kv in reversed(reply.kvs)]
             self._more = reply.more
             if self._page:
-                self._request.key = self._page[0].key + b"\0"
+                self._continue_after(self._page[0].key)
         return self._page.pop()
+
+    def _continue_after(self, key: bytes) -> None:
+        """Remove this key from the range, and all that the scan would return before it."""
+        request = self._request
+        start, end = request.key, None if request.range_end == LAST_KEY else request.range_end or request.key + b"\0"
+        if request.sort_order == Order.DESCEND:
+            end = key if end is None else min(end, key)
+        else:
+            start = max(start, key + b"\0")
+        self._more = self._more and (end is None or start < end)
+        request.key, request.range_end = start, end or LAST_KEY
 
     async def _next_page(self) -> Any:
         """Read a page. A member that lags behind may lack the revision of the first one: then ask the next member."""

@@ -21,7 +21,7 @@ from typing import Final, Self
 from ostraka.api import etcd
 from ostraka.client.calls import KEEP_ALIVE, Calls, secrets
 from ostraka.client.outcomes import after_effect
-from ostraka.errors import LeaseExists, LeaseNotFound, NotOwner, OstrakaError
+from ostraka.errors import LeaseExists, LeaseNotFound, NoSpace, NotOwner, OstrakaError, OutcomeUnknown, TimedOut
 
 GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
@@ -89,6 +89,22 @@ class AsyncLoss:
         self._event.set()
 
 
+def check_ttl(ttl: int) -> None:
+    """Raise ValueError unless this is a valid time to live."""
+    if not 1 <= ttl <= 9_000_000_000 or ttl % 1:
+        raise ValueError(f"a time to live is a whole number from 1 to 9,000,000,000 seconds, not {ttl!r}")
+
+
+async def grant_unrenewed(calls: Calls, ttl: int, timeout: float | None = None) -> int:
+    """Grant a lease that nobody renews, and return its id. A repeated request leaves an empty lease, which expires."""
+    try:
+        return int((await calls.unary(GRANT, etcd.LeaseGrantRequest(TTL=int(ttl)), timeout, repeatable=True)).ID)
+    except NoSpace:
+        raise
+    except OutcomeUnknown as error:
+        raise TimedOut("no member has granted a lease for the ttl in time, so nothing was written") from error
+
+
 class AsyncLease:
     """A lease. Entering the context grants it; leaving the context revokes it, and deletes its keys.
 
@@ -101,8 +117,7 @@ class AsyncLease:
 
     def __init__(self, calls: Calls, ttl: int, number: int = 0) -> None:
         """`number`: the id of an existing lease, which another client renews."""
-        if not 1 <= ttl <= 9_000_000_000:
-            raise ValueError(f"the time to live of a lease is from 1 to 9,000,000,000 seconds, not {ttl!r}")
+        check_ttl(ttl)
         # The client chooses the id, so that a repeated request grants only one lease.
         self.id: Final = number or secrets.getrandbits(62) + 1
         self.ttl = ttl  # Seconds; the server may change it when it grants the lease.

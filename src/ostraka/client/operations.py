@@ -33,6 +33,12 @@ def as_bytes(text: Key) -> bytes:
     raise TypeError(f"a key or value is bytes or str, not {type(text).__name__}: {text!r}")
 
 
+def _lease_id(lease: int) -> int:
+    if hasattr(lease, "id"):
+        raise TypeError(f"lease= takes the id of a lease, not the {type(lease).__name__}: write lease=lease.id")
+    return lease
+
+
 def prefix_end(prefix: bytes) -> bytes:
     """The end of the range of all keys that begin with `prefix`."""
     shortened = prefix.rstrip(b"\xff")
@@ -85,7 +91,7 @@ class Put(_Operation, frozen=True):
         return etcd.PutRequest(
             key=as_bytes(self.key),
             value=as_bytes(self.value),
-            lease=self.lease,
+            lease=_lease_id(self.lease),
             prev_kv=self.prev_kv,
             ignore_value=self.ignore_value,
             ignore_lease=self.ignore_lease,

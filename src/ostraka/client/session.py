@@ -68,7 +68,7 @@ class AsyncSession(AsyncKV):
 
     def __init__(self, calls: Calls, level: Level | None = None, token: str = "") -> None:
         """`level`: the default for reads. `token`: that of an earlier session, which this one continues."""
-        self._calls: Final = calls
+        self._calls = calls
         self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
         self._session: ClusterSession | None = None

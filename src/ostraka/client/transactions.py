@@ -1,4 +1,4 @@
-"""Interactive transactions on a sharded keyspace. The client keeps their state, and the servers keep none.
+"""Interactive transactions. The client keeps their state, and the servers keep none.
 
 All reads see the snapshot of the first one. The client keeps the writes until the end. Then it sends them in one
 request, with all keys and ranges that were read. The cluster commits the transaction only if these are unchanged since
@@ -14,16 +14,31 @@ import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from functools import partial
 from operator import attrgetter
-from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar
 
 from ostraka.api import etcd
-from ostraka.client.calls import Calls, secrets
-from ostraka.client.kv import PUT, RANGE, AsyncBasicKV
+from ostraka.client.calls import UNCOUNTED, Calls, secrets
+from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV
+from ostraka.client.lease import grant_unrenewed
 from ostraka.client.levels import Level
-from ostraka.client.operations import LAST_KEY
+from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import Order, SortBy
-from ostraka.errors import Compacted, Conflict, KeyNotFound, NotExecuted, NotSupported, OutcomeUnknown, Refused
+from ostraka.client.session import AsyncSession
+from ostraka.errors import (
+    Compacted,
+    Conflict,
+    FutureRevision,
+    KeyNotFound,
+    NotExecuted,
+    NotOwner,
+    NotSupported,
+    OstrakaError,
+    OutcomeUnknown,
+    Refused,
+)
+from ostraka.model.decimal_text import add_to_text
 
 COMMIT: Final = "/ostraka.v1.Transactions/Commit"
 RESERVE: Final = "/ostraka.v1.Transactions/Reserve"
@@ -31,7 +46,7 @@ UNCOMMITTED: Final = (1 << 62) - 1
 """The revision of a transaction's own writes in its reads, until it commits. It is greater than all others."""
 
 MAX_ATTEMPTS: Final = 50  # Maximum number of executions of a function with `transactional`.
-RESERVE_AFTER: Final = 4  # After this number of conflicts, keys are locked before they are read.
+RESERVE_AFTER: Final = 4  # Conflicts after which keys are reserved in a sharded keyspace. In the default one: 1.
 FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds before the second execution. It doubles for each further one.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
 
@@ -69,6 +84,42 @@ class Attempts:
         return random.uniform(0, min(FIRST_RETRY_PAUSE * 2 ** (self.failed - 1), MAX_RETRY_PAUSE))
 
 
+class CommitSessions:
+    """The sessions of one client in which the default keyspace executes each commit once.
+
+    Commits that wait for a reservation can fill a session's window. So those that end one have their own.
+    """
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls: Final = calls
+        self._unreserved: Final = AsyncSession(calls)
+        self._reserved: Final = AsyncSession(calls)
+
+    async def commit(self, request: Any) -> Any:
+        """Send a `CommitRequest` until its outcome is known."""
+        if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
+            return await self._calls.unary(COMMIT, request, repeatable=True)
+        return await (self._reserved if request.reservation else self._unreserved)._write(COMMIT, request, None)
+
+
+class Ownership(Protocol):
+    """A lock or a leadership: its key, and the create revision of that key."""
+
+    @property
+    def key(self) -> bytes: ...
+    @property
+    def token(self) -> int: ...
+
+
+class _Write(NamedTuple):
+    """The last write of a key."""
+
+    value: bytes | None  # None: the key is deleted.
+    lease: int = 0
+    ttl: int | None = None
+    amount: int | None = None  # The number that the cluster adds to the key. Then `value` has no meaning.
+
+
 class AsyncTransaction(AsyncBasicKV):
     """A transaction, created by `AsyncClient.transaction`. It reads one snapshot, and its own writes.
 
@@ -78,22 +129,20 @@ class AsyncTransaction(AsyncBasicKV):
     Raises OutcomeUnknown only if no member could tell the outcome before the client's timeout.
     """
 
-    def __init__(self, calls: Calls, attempts: Attempts) -> None:
-        """Raises NotSupported if the client has no keyspace."""
-        if not calls.metadata:
-            raise NotSupported(
-                "the default keyspace has no interactive transactions: give the client the keyspace= of a sharded one, "
-                "or use txn()"
-            )
-        self._calls: Final = calls
+    def __init__(self, calls: Calls, attempts: Attempts, sessions: CommitSessions | None = None) -> None:
+        self._calls = calls
+        self._is_sharded: Final = calls.is_sharded
+        self._sessions: Final = sessions or CommitSessions(calls)
         self._attempts: Final = attempts
         self._open: bool | None = None  # None: it has not begun. False: it has ended.
         self._snapshot = 0  # The revision of the first read, at which all others read, too.
         self._first_read: Final = asyncio.Lock()
         self._reservation = 0  # The number of the reservation; 0: none.
         self._reads: Final[dict[tuple[bytes, bytes], None]] = {}  # All keys and ranges that were read.
-        self._writes: Final[dict[bytes, bytes | None]] = {}  # The new value of each written key; None: deleted.
+        self._writes: Final[dict[bytes, _Write]] = {}
         self._before: Final[dict[bytes, Any]] = {}  # Written keys as they are in the snapshot; None: missing there.
+        self._values: Final[dict[bytes, bytes | None]] = {}  # The results of `_value` from the snapshot.
+        self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self.revision = 0
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
 
@@ -101,44 +150,102 @@ class AsyncTransaction(AsyncBasicKV):
         if self._open is not None:
             raise NotExecuted("a transaction can be used only once: create a new one with transaction()")
         self._open = True
-        if self._attempts.failed >= RESERVE_AFTER:
+        if self._attempts.last_commit is not None and self._attempts.failed >= (
+            RESERVE_AFTER if self._is_sharded else 1
+        ):
             await self._reserve(self._attempts.last_commit)
         return self
 
-    async def __aexit__(self, kind: object, *exception: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         """Commit, unless the block has raised an exception."""
         self._open = False
         if kind is None and self._writes:
             await self._commit()
+        elif self._reservation and (kind is None or issubclass(kind, Exception)):  # A cancelled task must end at once.
+            with suppress(OstrakaError):  # Then the reservation expires.
+                empty = etcd.CommitRequest(request=self._attempts.request, reservation=self._reservation)
+                await self._sessions.commit(empty)
+
+    async def add(self, key: Key, amount: int) -> None:
+        """Add to the whole number that a key has as decimal text. A missing key counts as 0, and a lease stays.
+
+        In the default keyspace, this causes no conflict, unless the transaction also reads the key. This call or the
+        commit raises Refused if the value is no such number, or if the sum needs more than 64 bits.
+        """
+        self._check_open()
+        if type(amount) is not int:
+            raise TypeError(f"add() takes a whole number, not {amount!r}")
+        name = as_bytes(key)
+        last = self._writes.get(name, _Write(None, amount=0))
+        if last.amount is None:
+            self._writes[name] = last._replace(value=_sum(name, last.value, amount))
+        else:
+            self._writes[name] = _Write(b"", amount=int(_sum(name, None, last.amount + amount)))
+
+    async def require(self, held: Ownership) -> None:
+        """Commit only if this lock or leadership is still held then. Acquire it before the transaction begins.
+
+        Raises NotOwner if it is lost. After a later loss, the commit raises Conflict.
+        """
+        if self._is_sharded:
+            raise NotSupported("locks and elections are in the default keyspace: use a transaction there")
+        pair = await self.get(held.key) if held.key else None
+        if pair is None or pair.create_revision != held.token:
+            raise NotOwner(f"the lock or leadership {held.key!r} is lost, or was not acquired before the transaction")
+
+    async def _value(self, key: bytes) -> bytes | None:
+        """The value of a key that gets no `add`, or None. Unlike `get`, it asks the cluster at most once."""
+        self._check_open()
+        if key not in self._writes and key not in self._values:
+            pair = await self.get(key)
+            self._values[key] = None if pair is None else pair.value
+        return self._writes[key].value if key in self._writes else self._values[key]
+
+    def _set(self, key: bytes, value: bytes | None) -> None:
+        """Put or delete (None) a key, without reading it."""
+        self._check_open()
+        self._writes[key] = _Write(value)
 
     async def _reserve(self, last: Any) -> None:
-        """Lock the keys that the last attempt has read and written, so that this one has no conflict.
-
-        The locks end with the commit, or after a second.
-        """
+        """Wait for the keys that the last attempt has read and written, so that this one has no conflict."""
         request = etcd.ReserveRequest(
             first_revision=last.first_revision,
             request=last.request,
             reads=last.reads,
             writes=[write.key for write in last.writes],
         )
-        with suppress(NotExecuted):  # Without locks, this attempt works like the ones before.
+        self._reservation = 0 if self._is_sharded else 1  # The commit ends it, even if this call gets no reply.
+        with suppress(NotExecuted, OutcomeUnknown):  # Without the keys, this attempt works like the ones before.
             reply = await self._calls.unary(RESERVE, request, writes=False)
             self._snapshot, self._reservation = reply.header.revision, reply.reservation
 
     async def _commit(self) -> None:
+        if self._is_sharded:  # Its groups can't add.
+            await self._compute_sums(list(self._writes), None)
+        ttls = sorted({write.ttl for write in self._writes.values() if write.ttl})
+        leases = dict(
+            zip(ttls, await asyncio.gather(*(grant_unrenewed(self._calls, ttl) for ttl in ttls)), strict=True)
+        )
         self._attempts.last_commit = request = etcd.CommitRequest(
             revision=self._snapshot,
             first_revision=self._attempts.first_revision,
             request=self._attempts.request,
             reads=[etcd.KeyRange(key=key, range_end=end) for key, end in self._reads],
             writes=[
-                etcd.Write(key=key, value=value or b"", delete=value is None) for key, value in self._writes.items()
+                etcd.Write(
+                    key=key,
+                    value=value or b"",
+                    delete=value is None,
+                    lease=leases[ttl] if ttl else lease,
+                    add=amount is not None,
+                    amount=amount or 0,
+                )
+                for key, (value, lease, ttl, amount) in self._writes.items()
             ],
             reservation=self._reservation,
         )
         try:
-            self.revision = (await self._calls.unary(COMMIT, request, repeatable=True)).header.revision
+            self.revision = (await self._sessions.commit(request)).header.revision
         except Refused as error:
             if isinstance(error.__cause__, OutcomeUnknown):
                 raise error.__cause__ from None  # This call was refused, but an earlier one may have been executed.
@@ -153,17 +260,16 @@ class AsyncTransaction(AsyncBasicKV):
         _refuse_levels(level)
         return await self._range(request, timeout, is_page=True)
 
-    async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
-        return await (self._put if path == PUT else self._delete)(request, timeout)
-
-    async def _put(self, request: Any, timeout: float | None) -> Any:
+    async def _put(self, request: Any, ttl: int | None, timeout: float | None) -> Any:
         self._check_open()
-        if request.lease:
-            raise NotSupported("sharded keyspaces have no leases: put the key without one")
+        if self._is_sharded and (request.lease or ttl):
+            raise NotSupported("sharded keyspaces have no leases: put the key without a lease or ttl")
+        if request.ignore_lease and request.lease:
+            raise Refused("a put with ignore_lease keeps the key's present lease: omit the new lease, or ignore_lease")
         if request.ignore_value and request.value:
             raise Refused("a put with ignore_value keeps the key's present value: omit the new value, or ignore_value")
         reply = etcd.PutResponse(header=etcd.ResponseHeader(revision=UNCOMMITTED))
-        value = request.value
+        value, lease = request.value, request.lease
         if request.prev_kv or request.ignore_value or request.ignore_lease:
             found = (await self._range(etcd.RangeRequest(key=request.key), timeout)).kvs
             if request.prev_kv and found:
@@ -171,16 +277,19 @@ class AsyncTransaction(AsyncBasicKV):
             if not found and (request.ignore_value or request.ignore_lease):
                 raise KeyNotFound(f"the key {request.key!r} does not exist, so its value or lease can't be kept")
             value = found[0].value if request.ignore_value else value
-        self._writes[request.key] = value
+            if request.ignore_lease:
+                lease, ttl = found[0].lease, self._writes.get(request.key, _Write(None)).ttl
+        self._writes[request.key] = _Write(value, lease, ttl)
         return reply
 
-    async def _delete(self, request: Any, timeout: float | None) -> Any:
+    async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
+        assert path == DELETE, "`_put` handles puts"
         query = etcd.RangeRequest(key=request.key, range_end=request.range_end, keys_only=not request.prev_kv)
         found = (await self._range(query, timeout)).kvs
         for pair in found:
             if pair.key not in self._writes:
                 self._before[pair.key] = pair
-            self._writes[pair.key] = None
+            self._writes[pair.key] = _Write(None)
         header = etcd.ResponseHeader(revision=UNCOMMITTED)
         return etcd.DeleteRangeResponse(header=header, deleted=len(found), prev_kvs=found if request.prev_kv else ())
 
@@ -194,28 +303,49 @@ class AsyncTransaction(AsyncBasicKV):
         query.CopyFrom(request)
         if query.revision not in (0, self._snapshot):  # Old revisions never change, so this can't cause a conflict.
             return await self._calls.unary(RANGE, query, timeout, writes=False)
-        reply = await self._read_with_own_writes(query, timeout)
-        self._reads[query.key, reply.kvs[-1].key + b"\0" if is_page and reply.more else query.range_end] = None
+        reply = await self._read_with_own_writes(query, timeout, is_page)
+        if not (is_page and reply.more):
+            self._reads[query.key, query.range_end] = None
+        elif query.sort_order == Order.DESCEND:
+            self._reads[reply.kvs[-1].key, query.range_end] = None
+        else:
+            self._reads[query.key, reply.kvs[-1].key + b"\0"] = None
         return reply
 
-    async def _read_with_own_writes(self, query: Any, timeout: float | None) -> Any:
+    async def _compute_sums(self, keys: list[bytes], timeout: float | None) -> None:
+        """Replace each `add` to one of these written keys by a read and a put."""
+        for key in keys:
+            if self._writes[key].amount is not None:
+                found = (await self._read_snapshot(etcd.RangeRequest(key=key), timeout)).kvs
+                self._reads[key, b""] = None
+                if (amount := self._writes[key].amount) is not None:  # Another task may have written it meanwhile.
+                    value, lease = (found[0].value, found[0].lease) if found else (None, 0)
+                    self._writes[key] = _Write(_sum(key, value, amount), lease)
+
+    async def _read_with_own_writes(self, query: Any, timeout: float | None, is_page: bool) -> Any:
         if query.sort_target and not query.sort_order:
             query.sort_order = Order.ASCEND  # Otherwise the server would apply the limit before it sorts.
-        own = {key: self._writes[key] for key in self._written_keys(query)}
+        written = self._written_keys(query)
+        await self._compute_sums(written, timeout)
+        own = {key: self._writes[key].value for key in written}
         if not own:
-            return await self._read_snapshot(query, timeout)
+            return await self._read_snapshot(query, timeout, is_page)
         wider = etcd.RangeRequest()
         wider.CopyFrom(query)
         if query.limit > 0:
             wider.limit += len(own)  # Own writes may replace or delete that many keys.
         wider.keys_only = query.keys_only and query.sort_target != SortBy.VALUE
-        found = await self._read_snapshot(wider, timeout)
-        if len(found.kvs) == found.count:
+        found = await self._read_snapshot(wider, timeout, is_page)
+        if len(found.kvs) == found.count or (is_page and not found.more):
             pairs = {pair.key: pair for pair in found.kvs}
             self._before.update((key, pairs.get(key)) for key in own)
         else:
             await self._read_before([key for key in own if key not in self._before], timeout)
-        return with_own_writes(query, found, own, self._before)
+        reply = with_own_writes(query, found, own, self._before)
+        for pair in reply.kvs:
+            if pair.key in own:
+                pair.lease = self._writes[pair.key].lease
+        return reply
 
     def _written_keys(self, query: Any) -> list[bytes]:
         """The written keys in the range of a query."""
@@ -233,17 +363,23 @@ class AsyncTransaction(AsyncBasicKV):
             for key, reply in zip(some, replies, strict=True):
                 self._before[key] = reply.kvs[0] if reply.kvs else None
 
-    async def _read_snapshot(self, query: Any, timeout: float | None) -> Any:
+    async def _read_snapshot(self, query: Any, timeout: float | None, is_page: bool = False) -> Any:
+        read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=UNCOUNTED if is_page else ())
         if not self._snapshot:
             async with self._first_read:
                 if not self._snapshot:
-                    reply = await self._calls.unary(RANGE, query, timeout, writes=False)
+                    reply = await read()
                     self._snapshot = reply.header.revision
                     self._attempts.first_revision = self._attempts.first_revision or self._snapshot
                     return reply
         query.revision = self._snapshot
         try:
-            reply = await self._calls.unary(RANGE, query, timeout, writes=False)
+            try:
+                query.serializable |= not self._is_sharded  # A member that has the revision need not ask the others.
+                reply = await read()
+            except FutureRevision:
+                query.serializable = False
+                reply = await read()
         except Compacted as error:
             raise Compacted(
                 f"{error}: the transaction has taken too long, so its snapshot is gone, and nothing was written; "
@@ -255,6 +391,13 @@ class AsyncTransaction(AsyncBasicKV):
     def _check_open(self) -> None:
         if not self._open:
             raise NotExecuted("a transaction can only be used within its own `with` or `async with`")
+
+
+def _sum(key: bytes, value: bytes | None, amount: int) -> bytes:
+    total = add_to_text(b"0" if value is None else value, amount)
+    if total is None:
+        raise Refused(f"can't add to the key {key[:64]!r}: its value and the sum must be whole numbers of 64 bits")
+    return total
 
 
 def _refuse_levels(level: Level) -> None:

@@ -24,11 +24,13 @@ import msgspec
 
 from ostraka.database import error_messages, txn
 from ostraka.database.commands import (
+    Add,
     AuthCommand,
     AuthDisable,
     AuthEnable,
     ClientCommand,
     Command,
+    CommitTransaction,
     DeleteRange,
     Failure,
     LeaseGrant,
@@ -38,6 +40,7 @@ from ostraka.database.commands import (
     Permission,
     Put,
     Range,
+    ReserveKeys,
     RoleAdd,
     RoleDelete,
     RoleGrantPermission,
@@ -183,6 +186,8 @@ class AuthState:
                 if txn.is_too_deep(command):
                     return error_messages.UNKNOWN_COMMAND
                 return self._txn_error(caller, command, keyspace)
+            case CommitTransaction() | ReserveKeys():
+                return self.identity_error(caller) or self._txn_error(caller, _with_same_access(command), keyspace)
             case LeaseGrant():
                 return self.identity_error(caller)
             case LeaseRevoke():
@@ -461,3 +466,13 @@ _COMMANDS: Final[dict[type[Command], Callable[[AuthState, Any], Failure | None]]
     RoleGrantPermission: AuthState._grant_permission,
     RoleRevokePermission: AuthState._revoke_permission,
 }
+
+
+def _with_same_access(command: CommitTransaction | ReserveKeys) -> Txn:
+    """A `Txn` that needs the same permissions. An `Add` also reads, since its error depends on the value."""
+    operations: list[Put | Range | DeleteRange] = [Range(key, end) for key, end in command.reads]
+    if isinstance(command, ReserveKeys):
+        operations += [Put(key) for key in command.writes]
+    else:
+        operations += [Put(each.key, prev_kv=True) if isinstance(each, Add) else each for each in command.writes]
+    return Txn((), tuple(operations))

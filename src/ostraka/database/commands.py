@@ -50,6 +50,7 @@ class Code(IntEnum):
     PERMISSION_DENIED = 7
     RESOURCE_EXHAUSTED = 8
     FAILED_PRECONDITION = 9
+    ABORTED = 10
     OUT_OF_RANGE = 11
     UNIMPLEMENTED = 12
     UNAVAILABLE = 14
@@ -441,8 +442,39 @@ class InKeyspace(Command, frozen=True, tag=54):
     command: RoleGrantPermission | RoleRevokePermission
 
 
+class Add(Command, frozen=True, tag=80):
+    """A write of `CommitTransaction`: add to a key's decimal number. A missing key counts as 0, and a lease stays."""
+
+    key: bytes
+    amount: int
+
+
+class CommitTransaction(Command, frozen=True, tag=81):
+    """Execute the writes in one revision, if no key in `reads` was changed after `revision`. Since version 12.
+
+    Errors: ABORTED after such a change, or if `revision` is compacted; those of a `Txn` with these writes.
+    """
+
+    revision: int
+    reads: tuple[tuple[bytes, bytes], ...]  # Each is `key` and `range_end`, as in `Range`.
+    writes: tuple[Put | DeleteRange | Add, ...]
+    reservation: bytes = b""  # The id of its `ReserveKeys`. The reservation ends, unless the error is ABORTED.
+
+
+class ReserveKeys(Command, frozen=True, tag=82):
+    """Tell all members the keys of a transaction that had a conflict: see `server.kv.reservations`. Since version 12.
+
+    It changes no state.
+    """
+
+    id: Annotated[bytes, msgspec.Meta(max_length=16)]
+    first_revision: int  # The revision of the transaction's first attempt. Older transactions have priority.
+    reads: tuple[tuple[bytes, bytes], ...]
+    writes: tuple[bytes, ...]
+
+
 _KeyClientCommand = Put | Range | DeleteRange | Txn | Compact | LeaseGrant | LeaseRevoke | LeaseTimeToLive
-ClientCommand = _KeyClientCommand | AuthCommand | InKeyspace
+ClientCommand = _KeyClientCommand | CommitTransaction | ReserveKeys | AuthCommand | InKeyspace
 """A command that needs permissions while auth is enabled."""
 
 
@@ -705,6 +737,12 @@ Response = PutDone | RangeDone | DeleteDone | TxnDone
 """The result of a transaction's operation."""
 
 
+class CommitDone(Reply, frozen=True, tag=81):
+    """The result of a `CommitTransaction`. `revision`: the store's after the commit."""
+
+    revision: int
+
+
 class CompactDone(Reply, frozen=True, tag=7):
     """The result of a `Compact`. `revision`: the store's current one."""
 
@@ -843,7 +881,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
     total: int
 
 
-_KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision
+_KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
 _CheckCommand = SetAlarm | CompareStates | ReportHash
@@ -882,6 +920,7 @@ decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(
     | Failure
     | Done
     | SessionBegun
+    | CommitDone
     | CompactDone
     | SweepDone
     | AuthDone

@@ -142,3 +142,27 @@ NO_BUCKETS_YET = Failure(
     "ostraka: buckets need a newer command version than a member of this cluster has announced; start all members with "
     "the newest version of Ostraka, and try again; nothing was done",
 )
+NO_TRANSACTIONS_YET = Failure(
+    Code.UNAVAILABLE,
+    "ostraka: transactions in the default keyspace need a newer command version than a member of this cluster has "
+    "announced; start all members with the newest version of Ostraka, and try again; nothing was done",
+)
+SNAPSHOT_COMPACTED = Failure(
+    Code.ABORTED, "ostraka: the transaction's revision was compacted, so it was not executed: run it again"
+)
+
+
+def conflict(key: bytes) -> Failure:
+    return Failure(
+        Code.ABORTED,
+        f"ostraka: the key {key[:64]!r} was changed after this transaction had read it; the transaction was not "
+        "executed: run it again",
+    )
+
+
+def not_a_number(key: bytes) -> Failure:
+    return Failure(
+        Code.FAILED_PRECONDITION,
+        f"ostraka: can't add to the key {key[:64]!r}: its value and the sum must be whole numbers of 64 bits, in "
+        "decimal digits; nothing was done",
+    )

@@ -15,7 +15,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from ostraka.database import buckets, compaction, error_messages, keyspaces, lease, members, mvcc, results, txn
+from ostraka.database import buckets, commits, compaction, error_messages, keyspaces, lease, members, mvcc, results, txn
 from ostraka.database.alarms import AlarmKind, Alarms
 from ostraka.database.auth import AuthState
 from ostraka.database.commands import (
@@ -37,7 +37,10 @@ from ostraka.database.commands import (
     CheckSize,
     ClientCommand,
     ClusterVersion,
+    Code,
     Command,
+    CommitDone,
+    CommitTransaction,
     Compact,
     CompactDone,
     CompareStates,
@@ -90,6 +93,7 @@ from ostraka.database.commands import (
     RegisterSession,
     Reply,
     ReportHash,
+    ReserveKeys,
     SessionBegun,
     SetAlarm,
     SetSessionKey,
@@ -447,6 +451,14 @@ class Database:
             self._changes += changes
         return done
 
+    def _commit(self, command: CommitTransaction) -> Reply:
+        writes = commits.validate(self._table, command, self._state.revision, self._state.compact_revision)
+        # The handler of `Txn` knows the alarms.
+        done = writes if isinstance(writes, Failure) else self._client_commands[Txn](writes)
+        if command.reservation and not (isinstance(done, Failure) and done.code == Code.ABORTED):
+            self._notices.append(command)
+        return CommitDone(done.revision) if isinstance(done, TxnDone) else done
+
     def _compact(self, command: Compact) -> Reply:
         state = self._state
         if command.revision <= state.compact_revision:
@@ -691,6 +703,9 @@ class Database:
         clients |= {DeleteRange: self._delete_range, Compact: self._compact, LeaseRevoke: self._revoke}
         is_first_version = self._state.cluster_version < VERSION_11
         clients[InKeyspace] = self._refuse_unknown if is_first_version else self._change_permissions_in_keyspace
+        clients |= {CommitTransaction: self._commit, ReserveKeys: self._notify}
+        if self._state.cluster_version < VERSION_12 and not self._byzantine:  # PBFT clusters stay at version 1.
+            clients |= dict.fromkeys((CommitTransaction, ReserveKeys), self._refuse_unknown)
         if self._alarms.has(AlarmKind.CORRUPT):
             clients |= dict.fromkeys((Put, DeleteRange, Compact, LeaseGrant, LeaseRevoke), self._refuse_as_corrupt)
             clients[Txn] = self._refuse_txn_as_corrupt

@@ -18,7 +18,7 @@ The caller assigns the revisions.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from heapq import merge
 from typing import Any, Final
 
@@ -98,6 +98,12 @@ def decode_pair(row: bytes) -> KeyValue:
 def change_id_of(row: bytes) -> bytes:
     """The id of the change in this row."""
     return row[_CHANGE_ID:_LINKS]
+
+
+def revision_of(row: bytes) -> int:
+    """The revision of the change in this row."""
+    revision: int = _unpack_header(row)[2]
+    return revision
 
 
 def summarize(row: bytes) -> bytes:
@@ -335,14 +341,14 @@ def read_history(
     return pairs, None
 
 
-def current_rows(table: TableView, key: bytes, range_end: bytes) -> Iterator[bytes]:
+def current_rows(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
     """The current rows of the keys in a range, in the order of keys."""
     if not range_end:
         if (row := table.get(b"c" + key)) is not None:
             yield row
     elif range_end == OPEN_END or range_end > key:
         start, stop = present_rows(key, range_end)
-        for _, row in table.scan(start, stop):
+        for _, row in table.scan(start, stop, reverse):
             yield row
 
 
@@ -351,25 +357,36 @@ def present_rows(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     return b"c" + key, b"d" if range_end == OPEN_END else b"c" + range_end
 
 
-def rows_at_revision(table: TableView, key: bytes, range_end: bytes, revision: int) -> Iterator[bytes]:
+def rows_at_revision(
+    table: TableView, key: bytes, range_end: bytes, revision: int, reverse: bool = False
+) -> Iterator[bytes]:
     """The rows of the keys in a range at an earlier revision, in the order of keys."""
     last = encode_change_id(revision, 0xFFFFFFFF)
-    if not range_end:
-        newest: Iterable[tuple[bytes, bytes | None]] = [(key, table.get(b"c" + key) or table.get(b"d" + key))]
-    elif range_end == OPEN_END or range_end > key:
-        newest = merge(*(_rows_of_keys(table, kind, key, range_end) for kind in (b"c", b"d")))
-    else:
-        newest = []
-    for _, row in newest:
+    row: bytes | None
+    for newest in last_changes(table, key, range_end, reverse):
+        row = newest
         while row is not None and row[_CHANGE_ID:_LINKS] > last:
             row = _earlier_row(table, row, last)
         if row is not None and decode_pair(row).version:
             yield row
 
 
-def _rows_of_keys(table: TableView, kind: bytes, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, bytes]]:
+def last_changes(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
+    """The row of each key's last change in a range, in the order of keys. It may be a deletion."""
+    if not range_end:
+        if (only := table.get(b"c" + key) or table.get(b"d" + key)) is not None:
+            yield only
+    elif range_end == OPEN_END or range_end > key:
+        both = [_rows_of_keys(table, kind, key, range_end, reverse) for kind in (b"c", b"d")]
+        for _, row in merge(*both, reverse=reverse):
+            yield row
+
+
+def _rows_of_keys(
+    table: TableView, kind: bytes, key: bytes, range_end: bytes, reverse: bool
+) -> Iterator[tuple[bytes, bytes]]:
     stop = bytes([kind[0] + 1]) if range_end == OPEN_END else kind + range_end
-    for name, row in table.scan(kind + key, stop):  # mypyc would turn a generator expression into a list.
+    for name, row in table.scan(kind + key, stop, reverse):  # mypyc would turn a generator expression into a list.
         yield name[1:], row
 
 
@@ -424,14 +441,15 @@ def read_in_pieces(
     if query.count_only and known_count is not None:
         return RangeDone(revision, count=known_count)
     past = query.revision if 0 < query.revision < revision else 0
+    reverse = known_count is not None and _wants_last_keys(query)
     if past:
-        found = rows_at_revision(table, query.key, query.range_end, past)
+        found = rows_at_revision(table, query.key, query.range_end, past, reverse)
     else:
-        found = current_rows(table, query.key, query.range_end)
+        found = current_rows(table, query.key, query.range_end, reverse)
     wanted = UNLIMITED_ROWS
     if query.count_only:
         wanted = 0
-    elif is_limited_before_sorting(query):
+    elif reverse or is_limited_before_sorting(query):
         wanted = query.limit + 1  # The additional key tells whether more exist.
     filtered, by_value = is_filtered(query), query.sort_target == SortTarget.VALUE
     pairs: list[KeyValue] = []
@@ -500,6 +518,11 @@ def is_filtered(query: Range) -> bool:
 def is_limited_before_sorting(query: Range) -> bool:
     """True if the limit is applied in the order of keys, before any sorting."""
     return query.limit > 0 and query.sort_order == SortOrder.NONE and not is_filtered(query)
+
+
+def _wants_last_keys(query: Range) -> bool:
+    is_backwards = query.sort_order == SortOrder.DESCEND and query.sort_target == SortTarget.KEY
+    return is_backwards and query.limit > 0 and not is_filtered(query)
 
 
 def matches_filters(query: Range, pair: KeyValue) -> bool:

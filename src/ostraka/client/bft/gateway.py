@@ -20,6 +20,7 @@ from ostraka.client.bft.quorum_watches import QuorumWatch
 from ostraka.client.bft.recipes import Recipes, parsed
 from ostraka.client.calls import KEEP_ALIVE
 from ostraka.client.channel import now
+from ostraka.client.transactions import COMMIT, RESERVE
 from ostraka.client.watch import WATCH
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import SECOND
@@ -56,7 +57,7 @@ class Gateway:
                 self.router.stream(path, lambda call: _KeepAlives(self, call))
             elif path == WATCH:
                 self.router.stream(path, lambda call: _Watches(calls, call))
-            elif path in TRANSLATIONS:
+            elif path in TRANSLATIONS and path not in (COMMIT, RESERVE):  # These need the caller's own session.
                 self.router.unary(path, self._reply)
             elif method.client_streaming or method.server_streaming:
                 self.router.stream(path, self._refuse_stream)

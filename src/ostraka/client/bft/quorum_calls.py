@@ -32,6 +32,7 @@ from ostraka.client.endpoints import Endpoint, Endpoints
 from ostraka.client.levels import Level
 from ostraka.client.outcomes import error_of
 from ostraka.client.session import ClusterSession
+from ostraka.client.transactions import COMMIT, RESERVE
 from ostraka.client.watch import WATCH
 from ostraka.database import error_messages
 from ostraka.database.commands import (
@@ -53,7 +54,7 @@ from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Request, to_sign
 from ostraka.model.signing import domain, reply_to_sign
-from ostraka.translation import elections, leases, locks, operations
+from ostraka.translation import elections, leases, locks, operations, transactions
 from ostraka.translation.locks import owner_query
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.client import Caller, Outcome
@@ -106,6 +107,8 @@ TRANSLATIONS: Final[Mapping[str, Translation]] = {
     "/etcdserverpb.Lease/LeaseTimeToLive": Translation(
         lambda ask: LeaseTimeToLive(ask.ID, ask.keys), leases.time_to_live_response
     ),
+    COMMIT: Translation(transactions.commit_of, lambda packer, done, _: packer.header(done.revision)),
+    RESERVE: Translation(transactions.reserve_of, lambda packer, done, _: transactions.reserve_response(packer)),
     locks.UNLOCK: Translation(locks.unlock_command, locks.unlock_response, Status.UNKNOWN),
     elections.PROCLAIM: Translation(elections.proclaim_command, elections.proclaim_response, Status.UNKNOWN),
     elections.RESIGN: Translation(elections.resign_command, elections.resign_response, Status.UNKNOWN),
@@ -116,6 +119,8 @@ TRANSLATIONS: Final[Mapping[str, Translation]] = {
 
 class QuorumCalls(Calls):
     """Calls whose replies f faulty members can't forge. Each client has its own key and session."""
+
+    has_session = True
 
     def __init__(self, endpoints: Endpoints, timeout: float, keys: Mapping[str, bytes]) -> None:
         """`keys`: the public key of each member, by name. Raises ValueError if there are too few endpoints."""

@@ -40,6 +40,7 @@ from ostraka.model.requests import Request
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.ranges import RangeReader, has_unread_reply, note_long_reply
+from ostraka.server.kv.reservations import Reservations
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.member import Member, ServedBy
@@ -73,8 +74,9 @@ _LARGEST_ID: Final = (1 << 63) - 1
 class DefaultKV(KeyspaceKV):
     """The default keyspace of one member."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, reservations: Reservations) -> None:
         self._member: Final = member
+        self._reservations: Final = reservations
         self._tally: Final = member.tally("/etcdserverpb.KV/Range")
         self._levels: Final = Levels(member)
         self._ranges: Final = RangeReader(member)
@@ -92,7 +94,7 @@ class DefaultKV(KeyspaceKV):
             self._check_result_size(rpc, command, request)
         if rpc.level is not None:
             rpc.call.reply_trailers = self._levels.token_trailers
-        rpc.propose(request, _Write(rpc, expected).answered)
+        propose_write(rpc, self._reservations, command, request, expected)
         return None
 
     def _check_result_size(self, rpc: Rpc, command: DeleteRange | Txn, request: Request) -> None:
@@ -244,6 +246,15 @@ class _Write(PendingCall):
                 rpc.refuse(_refusal_for(done))
         except Exception as unexpected:  # noqa: BLE001
             rpc.call.abort(unexpected)
+
+
+def propose_write(rpc: Rpc, reservations: Reservations, command: Command, request: Request, expected: type) -> None:
+    """Propose a command's request when its keys are not reserved, and answer with its reply of the `expected` type."""
+    answered = _Write(rpc, expected).answered
+    if reservations.by_id:
+        reservations.when_free(command, partial(rpc.call.attempt, rpc.propose, request, answered))
+    else:
+        rpc.propose(request, answered)
 
 
 def request_of(rpc: Rpc, command: Command) -> Request:

@@ -595,8 +595,7 @@ class _PinnedTable:
         return found if found is not None else next((value for _, value in self._values.scan(key, key + b"\0")), None)
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[Pair]:
-        assert not reverse, "only one key's past is read backwards, and that is short"
-        return self._rows.scan(start, stop)
+        return self._rows.scan(start, stop, reverse)
 
     def release(self) -> None:
         self._rows.release()

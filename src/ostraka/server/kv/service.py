@@ -16,6 +16,7 @@ from ostraka.database.txn import has_puts, is_read_only, txn_error
 from ostraka.server.kv.default import DefaultKV
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, parse_read
 from ostraka.server.kv.levels import read_served_by
+from ostraka.server.kv.reservations import Reservations
 from ostraka.server.kv.sharded import ShardedKV
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy
@@ -47,9 +48,9 @@ _NO_FILTERS: Final[Refusal] = (Status.UNIMPLEMENTED, "RangeStream does not suppo
 class KV:
     """The KV service of one member."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, reservations: Reservations) -> None:
         self.member: Final = member
-        self._default: Final = DefaultKV(member)
+        self._default: Final = DefaultKV(member, reservations)
         self._sharded: Final = ShardedKV(member)
 
     def register(self, methods: Methods) -> None:

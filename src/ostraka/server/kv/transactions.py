@@ -1,4 +1,4 @@
-"""Ostraka's Transactions service: commits the interactive transactions of clients on sharded keyspaces.
+"""Ostraka's Transactions service: commits the interactive transactions of clients.
 
 The client reads with `KV/Range`, and remembers what it has read and will write. So the server has no state of a
 transaction before its `Commit`. A stream of `Run` takes the requests of both methods.
@@ -15,6 +15,8 @@ from ostraka.api.packing import Packer, varint
 from ostraka.database.commands import DeleteRange, Range, Txn
 from ostraka.database.error_messages import EMPTY_KEY
 from ostraka.errors import OutcomeUnknown
+from ostraka.server.kv.default_transactions import DefaultTransactions
+from ostraka.server.kv.reservations import Reservations
 from ostraka.server.kv.sharded import coordinate, packer_of
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
@@ -27,16 +29,17 @@ from ostraka.sharding.reservations import Reservation, end_and_commit, reserve
 from ostraka.sharding.steps import Work
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
+from ostraka.translation.transactions import commit_of, reserve_of
+from ostraka.transport.http2.batches import BatchHandler
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
 from ostraka.transport.http2.stream import CLOSED
 
 REQUEST_ID_BYTES: Final = 16
 
-NO_KEYSPACE: Final[Refusal] = (
-    Status.INVALID_ARGUMENT,
-    "ostraka: the call names no sharded keyspace: add the metadata ostraka-keyspace with its name, or use KV/Txn in "
-    "the default keyspace; nothing was done",
+ONLY_IN_DEFAULT: Final[Refusal] = (
+    Status.UNIMPLEMENTED,
+    "ostraka: a write in a sharded keyspace can't have a lease, or add: use the default keyspace; nothing was done",
 )
 INVALID_REQUEST_ID: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -66,13 +69,16 @@ _ERROR: Final = 3  # The number of the field error in `RunResponse`.
 class Transactions:
     """The Transactions service of one member."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, reservations: Reservations) -> None:
         self.member: Final = member
+        self._default: Final = DefaultTransactions(member, reservations)
         self.open_runs: Final[dict[_Run, None]] = {}
         member.on_stop.append(self._stop)
 
     def register(self, methods: Methods) -> None:
-        methods.unary("/ostraka.v1.Transactions/Commit", self.commit, parse=_parse_commit)
+        methods.unary(
+            "/ostraka.v1.Transactions/Commit", self.commit, parse=bytes
+        )  # The parser depends on the keyspace.
         methods.unary("/ostraka.v1.Transactions/Reserve", self.reserve)
         methods.stream("/ostraka.v1.Transactions/Run", partial(self.run, methods), ServedBy.ALL)
 
@@ -82,15 +88,18 @@ class Transactions:
 
     def run(self, methods: Methods, rpc: Rpc) -> Receiver:
         """Serve a stream of reads and commits."""
-        if rpc.keyspace is None:
-            raise CallRefused((Status.UNIMPLEMENTED, NO_KEYSPACE[1]))
         return _Run(self, rpc, methods)
 
-    def commit(self, rpc: Rpc, ask: CommitFields) -> Result | Steps[Result]:
+    def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
         """Commit a transaction if the keys that it has read are unchanged."""
-        _check_request(rpc, ask, ask.reads, ask.writes)
-        if min(ask.revision, ask.reservation) < 0 or (ask.reads and not ask.revision):
-            return INVALID_REVISION
+        rpc.check_size()
+        if rpc.keyspace is None:
+            parsed = etcd.CommitRequest.FromString(message)
+            _check_commit(parsed)
+            return self._default.commit(rpc, commit_of(parsed), parsed.number)
+        ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
+        _check_commit(ask)
+        _check_keys(ask.reads, ask.writes)
         if 0 < ask.revision < rpc.sharded.first_revision:
             return EARLIER_KEYSPACE
         if self.member.full_members or self.member.quota:
@@ -102,9 +111,13 @@ class Transactions:
         return _commit_sharded(rpc, ask)
 
     def reserve(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """Lock the keys of a transaction that has had several conflicts, before it reads them."""
+        """Lock the keys of a transaction that has had conflicts, before it reads them."""
         reads, writes = [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
-        _check_request(rpc, ask, reads, writes)
+        rpc.check_size()
+        _check_attempt(ask)
+        _check_keys(reads, writes)
+        if rpc.keyspace is None:
+            return self._default.reserve(rpc, reserve_of(ask))
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Reservation]:
@@ -114,15 +127,21 @@ class Transactions:
         return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
 
 
-def _check_request(rpc: Rpc, ask: Any, reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> None:
-    """Raise CallRefused for an invalid request to commit or to reserve these keys."""
-    if rpc.keyspace is None:
-        raise CallRefused(NO_KEYSPACE)
-    rpc.check_size()
+def _check_commit(ask: Any) -> None:
+    _check_attempt(ask)
+    if ask.revision < 0 or ask.reservation < 0 or (not ask.revision and ask.reads):
+        raise CallRefused(INVALID_REVISION)
+
+
+def _check_attempt(ask: Any) -> None:
+    """Raise CallRefused if a request to commit or to reserve has an invalid id or age."""
     if len(ask.request) != REQUEST_ID_BYTES:
         raise CallRefused(INVALID_REQUEST_ID)
     if ask.first_revision < 0:
         raise CallRefused(INVALID_REVISION)
+
+
+def _check_keys(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> None:
     if not (all(each.start for each in reads) and all(each.key for each in writes)):
         raise CallRefused(EMPTY_KEY)
 
@@ -183,7 +202,7 @@ class _Run:
 
     def on_message(self, message: bytes) -> None:
         """Pass a request to the handler of its method. The stream ends if its keyspace was deleted."""
-        if self._rpc.sharded.is_deleted:  # There may be a new one with the same name.
+        if self._rpc.keyspace is not None and self._rpc.keyspace.is_deleted:  # A new one may have the same name.
             deleted = self._rpc.sharded.keyspace.name
             self.end((Status.NOT_FOUND, f"ostraka: the keyspace {deleted} was deleted; nothing was done"))
             return
@@ -264,6 +283,9 @@ class _RunRequest(ServerCall):
         if self.inbox is not None:
             self.inbox.answered()
 
+    def allow_batches(self, handler: BatchHandler) -> None:
+        """Do nothing: a batch consists of unary calls."""
+
     def reply(self, message: bytes) -> None:
         self._respond(self._field, message)
 
@@ -275,10 +297,6 @@ class _RunRequest(ServerCall):
         if not self.over:
             self.close()
             self._run.respond(bytes((field << 3 | 2,)) + varint(len(message)) + message)
-
-
-def _parse_commit(message: bytes) -> CommitFields:
-    return parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
 
 
 def _fields(ask: Any) -> CommitFields:
@@ -295,6 +313,8 @@ def _key_range(ask: Any) -> KeyRange:
 
 
 def _write(ask: Any) -> Write | DeleteRange:
+    if ask.lease or ask.add:
+        raise CallRefused(ONLY_IN_DEFAULT)
     if ask.range_end and ask.delete:
         return DeleteRange(ask.key, ask.range_end)
     return Write(ask.key, None if ask.delete else ask.value, 0)

@@ -34,7 +34,8 @@ LOCAL_READS: Final = frozenset(
 """The methods that wait. Diagnostic ones, such as Status and MemberList, must also work without a quorum."""
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
-_SHARDED_READS: Final = ("/etcdserverpb.KV/Range", "/ostraka.v1.Transactions/Run")
+_RUN: Final = "/ostraka.v1.Transactions/Run"
+_SHARDED_READS: Final = ("/etcdserverpb.KV/Range", _RUN)
 
 
 def is_behind(rpc: Rpc) -> bool:
@@ -43,7 +44,7 @@ def is_behind(rpc: Rpc) -> bool:
     path = head.path
     if (
         rpc.member.group.read_waiters.is_behind
-        and path in LOCAL_READS
+        and (path in LOCAL_READS or (path == _RUN and rpc.keyspace is None))
         and not (path in LEVELED_METHODS and names_level(head))
     ):
         return True

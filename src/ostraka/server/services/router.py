@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ostraka.model.signing import ATTESTED_BY
+from ostraka.server.kv.reservations import Reservations
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
@@ -36,8 +37,11 @@ def router_of(member: Member, watch: Watch | None = None) -> Router:
     queue = LockQueue(member.host, member.group, member.access)
     member.on_stop.append(queue.stop)
     watch = watch or Watch(member, WATCH_PROGRESS_INTERVAL)
-    data = (KV(member), Transactions(member), Lease(member), Sessions(member), Keyspaces(member), Buckets(member))
-    waiting = (KeyspaceWatches(watch), Signed(member, watch), Election(member, queue), Lock(queue))
+    reservations = Reservations(member.host.clock)
+    member.group.notice_observers.append(reservations.applied)
+    keys = (KV(member, reservations), Transactions(member, reservations))
+    data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member))
+    waiting = (KeyspaceWatches(watch), Signed(member, watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
     for service in (*data, *waiting, *cluster, Health(member), Reflection()):
         service.register(methods)

@@ -16,11 +16,13 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
+from ostraka.database.commands import Command, ReserveKeys, decode_command
 from ostraka.database.watch import ChangeBatch, Watcher
 from ostraka.errors import PermissionDenied
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign
 from ostraka.node.group import propose_signed
+from ostraka.server.kv.reservations import Reservations
 from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
@@ -47,7 +49,8 @@ _decode = msgspec.msgpack.Decoder(Request).decode
 class Signed:
     """The Signed service of one member."""
 
-    def __init__(self, member: Member, watches: Watch) -> None:
+    def __init__(self, member: Member, watches: Watch, reservations: Reservations) -> None:
+        self._reservations: Final = reservations
         self.member: Final = member
         self._watches: Final = watches
 
@@ -70,13 +73,25 @@ class Signed:
             return _UNSIGNED
         if len(request.payload) > self.member.max_request_bytes:
             return TOO_LARGE
+        reservations = self._reservations
+        if reservations.by_id:
+            yield Wait(partial(reservations.when_free, _command_in(request)))
         rpc.writes = True
         try:
             reply = yield Wait(partial(propose_signed, group, request))
         except PermissionDenied as error:
             return Status.PERMISSION_DENIED, f"ostraka: {error}; nothing was done"
+        if reservations.by_id and isinstance(command := _command_in(request), ReserveKeys):
+            yield Wait(partial(reservations.when_granted, command), has_timeout=False)
         signature = group.signer.sign(reply_to_sign(request, reply))
         return bytes(etcd.SignedReply(reply=reply, signature=signature).SerializeToString())
+
+
+def _command_in(request: Request) -> Command | None:
+    try:
+        return decode_command(request.payload)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
 
 
 def _parse_request(message: bytes) -> Request:

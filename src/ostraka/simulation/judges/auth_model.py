@@ -120,6 +120,10 @@ class AuthModel:
         """The error if the user lacks a permission for a command. `state`: all keys."""
         if not self.enabled:
             return None
+        if isinstance(command, c.CommitTransaction):
+            writes = [c.Put(each.key, prev_kv=True) if isinstance(each, c.Add) else each for each in command.writes]
+            same = c.Txn((), (*[c.Range(*each) for each in command.reads], *writes))
+            return self.refusal(user, revision, c.LeaseGrant(1, 1), state) or self.refusal(user, revision, same, state)
         is_root = "root" in self.users.get(user, ())
         if not isinstance(command, c.Put | c.Range | c.DeleteRange | c.Txn):
             if not revision:

@@ -1,17 +1,22 @@
 """The reference model of the database: a few dicts and lists, so simple that its correctness is obvious.
 
 The model keeps the whole state at every revision. The tests, and every simulated run (`simulation.judges.replay`),
-compare the database with it. Model and database share only the classes of the commands.
+compare the database with it. Model and database share only the classes of the commands, and texts of errors.
 """
 
 from __future__ import annotations
 
 import copy
+import re
 from collections.abc import Iterator
 from itertools import combinations
 from typing import Any
 
+from ostraka.database import error_messages
 from ostraka.database.commands import (
+    Add,
+    CommitDone,
+    CommitTransaction,
     Compact,
     CompactDone,
     Compare,
@@ -78,6 +83,8 @@ class Reference:
 
     def execute(self, command: Any) -> Any:
         self.work, self.done = dict(self.states[self.revision]), []
+        if isinstance(command, CommitTransaction):
+            return self.commit(command)
         if isinstance(command, Compact):
             return self.compact(command)
         if isinstance(command, LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeaseTimeToLive):
@@ -96,6 +103,26 @@ class Reference:
     def add_state(self, state: State) -> None:
         self.revision += 1
         self.states[self.revision] = state
+
+    def commit(self, ask: CommitTransaction) -> Any:
+        if ask.revision > self.revision:
+            return FUTURE
+        if ask.reads and ask.revision < self.compacted:
+            return error_messages.SNAPSHOT_COMPACTED.message
+        changed = sorted(key for revision, key, _, _ in self.events if revision > ask.revision)
+        if conflicts := [key for start, end in ask.reads for key in changed if within(key, start, end)]:
+            return error_messages.conflict(conflicts[0]).message
+        writes: list[Put | DeleteRange] = []
+        for write in ask.writes:
+            if not isinstance(write, Add):
+                writes.append(write)
+                continue
+            old = self.work.get(write.key, KeyValue(b"", 0, 0, 0, b"0"))
+            if not re.fullmatch(rb"-?\d{1,19}", old.value) or not -(2**63) <= int(old.value) + write.amount < 2**63:
+                return error_messages.not_a_number(write.key).message
+            writes.append(Put(write.key, b"%d" % (int(old.value) + write.amount), old.lease))
+        answer = self.execute(Txn((), tuple(writes)))
+        return answer if isinstance(answer, str) else CommitDone(self.revision)
 
     def compact(self, ask: Compact) -> Any:
         if ask.revision <= self.compacted:

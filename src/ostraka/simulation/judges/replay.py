@@ -32,6 +32,7 @@ _MODELLED: Final = (
     commands.Range,
     commands.DeleteRange,
     commands.Txn,
+    commands.CommitTransaction,
     commands.Compact,
     commands.LeaseGrant,
     commands.LeaseRevoke,

@@ -72,10 +72,10 @@ class Pinned:
         self._view: View | None = view
         self._prefix: Final = prefix
 
-    def scan(self, start: bytes, stop: bytes | None) -> Iterator[Pair]:
+    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[Pair]:
         assert self._view is not None, "released"
         last = successor(self._prefix) if stop is None else self._prefix + stop
-        return without_prefix(len(self._prefix), self._view.items(self._prefix + start, last, False))
+        return without_prefix(len(self._prefix), self._view.items(self._prefix + start, last, reverse))
 
     def release(self) -> None:
         """Release the snapshot, and the disk space that it holds."""

@@ -1,0 +1,7 @@
+"""Collections: typed rows with indexes, built on transactions. docs/collections.md specifies what is stored.
+
+- `asynchronous`  the methods of a collection, for asyncio; `blocking` has them for threads;
+- `indexes`       the stored schema, and the entries, building and removal of indexes;
+- `row_types`     dataclasses, msgspec's Structs and pydantic's models as JSON;
+- `keys`          an encoding of values that keeps their order.
+"""

@@ -1,0 +1,213 @@
+"""The indexes of a collection: their stored schema, their entries, and the steps that build and remove them.
+
+Each transaction that writes a row reads the schema, and updates all indexes in it from the row's JSON. So a program
+also updates indexes that it has not declared, and a write that has missed a new index has a conflict.
+
+Follows:  Chrysafis et al., SIGMOD '19, "FoundationDB Record Layer", §6, for building an index online.
+Evidence: tests/client/test_collections.py, tests/simulation/transaction_programs.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.client.collections.keys import KeyField, encode_key, values_of
+from ostraka.client.kv import AsyncScan
+from ostraka.client.results import KeyValue
+from ostraka.client.transactions import AsyncTransaction
+from ostraka.errors import AlreadyExists, Refused
+
+STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
+
+
+class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An index. Writes update it unless it is dropping, and reads use it only if it is ready."""
+
+    fields: tuple[KeyField, ...]
+    unique: bool
+    state: Literal["building", "ready", "dropping"] = "building"
+
+    @property
+    def name(self) -> str:
+        return ",".join(field.name for field in self.fields) + (":unique" if self.unique else "")
+
+
+class Schema(msgspec.Struct, forbid_unknown_fields=True):
+    """The stored description of a collection."""
+
+    key: tuple[KeyField, ...]
+    indexes: dict[str, IndexSchema] = {}
+
+
+class Indexes:
+    """The indexes of one collection. `declared`: those that this program uses."""
+
+    def __init__(self, name: str, key: tuple[KeyField, ...], declared: Sequence[IndexSchema]) -> None:
+        self._name: Final = name
+        self._key: Final = key
+        self._schema_key: Final = f"{name}/@schema".encode()
+        self.declared: Final = declared
+        self.row_prefix: Final = f"{name}/@row/".encode()
+
+    def prefix_of(self, index: IndexSchema) -> bytes:
+        """The common prefix of an index's entries."""
+        return f"{self._name}/@index/{index.name}/".encode()
+
+    def _progress_key(self, index: IndexSchema) -> bytes:
+        """The key with the last row that a build has reached. In the schema, each step would abort all writers."""
+        return f"{self._name}/@progress/{index.name}".encode()
+
+    # ---- The schema --------------------------------------------------------------------------------------------------
+
+    async def _schema(self, t: AsyncTransaction) -> Schema:
+        data = await t._value(self._schema_key)
+        try:
+            schema = Schema(self._key) if data is None else msgspec.json.decode(data, type=Schema)
+        except msgspec.DecodeError as error:
+            raise Refused(f"{self._name}/@schema is damaged, or needs a newer client: {error}") from None
+        if _signature(schema.key) != _signature(self._key):
+            raise Refused(
+                f"the collection {self._name} has the key {_signature(schema.key)}, not {_signature(self._key)}: "
+                "to change it, copy the rows to a collection with another name"
+            )
+        return schema
+
+    async def _store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
+        """Replace an index in the schema. None removes it."""
+        schema = await self._schema(t)
+        if index is None:
+            del schema.indexes[name]
+        else:
+            schema.indexes[name] = index
+        t._set(self._schema_key, msgspec.json.encode(schema))
+
+    async def is_ready(self, t: AsyncTransaction, index: IndexSchema) -> bool:
+        """True if a declared index is complete."""
+        stored = (await self._schema(t)).indexes.get(index.name, index)
+        if stored.state != "dropping" and _signature(stored.fields) != _signature(index.fields):
+            raise Refused(
+                f"{self._name} has an index of {_signature(stored.fields)}, not of {_signature(index.fields)}: "
+                "remove it with drop_index() first"
+            )
+        return stored.state == "ready"
+
+    # ---- Writes of rows ----------------------------------------------------------------------------------------------
+
+    async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
+        """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes."""
+        schema = await self._schema(t)
+        writes = {self.row_prefix + key: row}
+        if await t._value(self._schema_key) is None:
+            writes[self._schema_key] = msgspec.json.encode(schema)
+        for index in schema.indexes.values():
+            if index.state != "dropping":
+                writes |= await self._changed_entries(t, index, key, row)
+        for name, value in writes.items():
+            t._set(name, value)
+
+    async def _changed_entries(
+        self, t: AsyncTransaction, index: IndexSchema, key: bytes, row: bytes | None
+    ) -> dict[bytes, bytes | None]:
+        old, new = None, None if row is None else self._entry(index, key, row)
+        if (before := await t._value(self.row_prefix + key)) is not None:
+            with suppress(ValueError):  # Such a row stops a build, so it must be possible to replace it.
+                old = self._entry(index, key, before)
+        writes: dict[bytes, bytes | None] = {}
+        if old == new:
+            return writes
+        # In an incomplete unique index, the entry may belong to another row with the same values.
+        if old is not None and (index.state == "ready" or await t._value(old) == key):
+            writes[old] = None
+        if new is not None:
+            await self._require_unused(t, index, new, key)
+            writes[new] = key
+        return writes
+
+    def _entry(self, index: IndexSchema, key: bytes, row: bytes) -> bytes:
+        """The key of a row's entry. Its value is the row's key. Raises ValueError if the row can't have one."""
+        try:
+            values = values_of(index.fields, msgspec.json.decode(row, type=dict))
+            encoded = encode_key(index.fields, values)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
+        return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
+
+    async def _require_unused(self, t: AsyncTransaction, index: IndexSchema, entry: bytes, key: bytes) -> None:
+        if index.unique and (owner := await t._value(entry)) not in (None, key):
+            fields = " and ".join(field.name for field in index.fields)
+            raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self._name} can't have the same {fields}")
+
+    # ---- Building and removing ---------------------------------------------------------------------------------------
+
+    async def build_step(self, t: AsyncTransaction, declared: IndexSchema) -> bool:
+        """Do the next step for an index that is not complete. Returns True if it is complete now."""
+        if await self.is_ready(t, declared):
+            return True
+        if not await self.drop_step(t, declared.name):
+            return False
+        index = (await self._schema(t)).indexes.get(declared.name)
+        if index is None:
+            await self._store(t, declared.name, index := declared)
+        progress = self._progress_key(index)
+        rows = await take(t.scan(prefix=self.row_prefix, after=await t._value(progress), page=STEP_ROWS), STEP_ROWS)
+        try:
+            await self._add_entries(t, index, rows)
+        except (AlreadyExists, ValueError) as error:
+            raise Refused(
+                f"the index {index.name} can't be built: {error}; correct this through a collection that does not "
+                "declare the index, or remove the index with drop_index()"
+            ) from None
+        is_complete = len(rows) < STEP_ROWS
+        t._set(progress, None if is_complete else rows[-1].key)
+        if is_complete:
+            await self._store(t, index.name, replace(index, state="ready"))
+        return is_complete
+
+    async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> None:
+        keys = [row.key.removeprefix(self.row_prefix) for row in rows]
+        entries = [self._entry(index, key, row.value) for key, row in zip(keys, rows, strict=True)]
+        if index.unique:
+            await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
+        for entry, key in zip(entries, keys, strict=True):
+            await self._require_unused(t, index, entry, key)
+            t._set(entry, key)
+
+    async def begin_drop(self, t: AsyncTransaction, name: str) -> None:
+        """End the use and the updates of an index, if it exists."""
+        if (index := (await self._schema(t)).indexes.get(name)) is not None:
+            await self._store(t, name, replace(index, state="dropping"))
+            t._set(self._progress_key(index), None)
+
+    async def drop_step(self, t: AsyncTransaction, name: str) -> bool:
+        """Remove some entries of an index that is dropping. Returns True if nothing is left to remove."""
+        index = (await self._schema(t)).indexes.get(name)
+        if index is None or index.state != "dropping":
+            return True
+        progress = self._progress_key(index)
+        scan = t.scan(prefix=self.prefix_of(index), after=await t._value(progress), page=STEP_ROWS, keys_only=True)
+        entries = await take(scan, STEP_ROWS)
+        for entry in entries:
+            t._set(entry.key, None)
+        is_empty = len(entries) < STEP_ROWS
+        t._set(progress, None if is_empty else entries[-1].key)
+        if is_empty:
+            await self._store(t, name, None)
+        return is_empty
+
+
+async def take(scan: AsyncScan, count: int) -> list[KeyValue]:
+    """The next pairs of a scan. They are fewer than `count` only at its end."""
+    pairs: list[KeyValue] = []
+    while len(pairs) < count and (pair := await anext(scan, None)) is not None:
+        pairs.append(pair)
+    return pairs
+
+
+def _signature(fields: Sequence[KeyField]) -> str:
+    return ", ".join(f"{field.name} ({field.kind})" for field in fields)

@@ -1,0 +1,80 @@
+"""An encoding of JSON values as text whose bytes have the order of the values.
+
+No encoded value is the beginning of another one. So joined values have the order of tuples.
+
+Follows:  docs/collections.md, "Encoding of keys".
+Evidence: tests/client/test_collection_keys.py.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any, Final, Literal
+
+import msgspec
+
+MAX_KEY_BYTES: Final = 2048  # Maximum size of a row's encoded key, and of its encoded values for one index.
+EXPONENT_BIAS: Final = 500
+
+Kind = Literal["json", "number", "time"]
+"""The meaning of a field's strings: JSON has no type for times and exact decimals."""
+
+_ESCAPED: Final = re.compile(r"[\x00-%]")
+_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
+
+
+class KeyField(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A field of a row's key, or of an index."""
+
+    name: str  # Its name in JSON.
+    kind: Kind = "json"
+    default: Any = None  # Its value in rows that lack it.
+
+
+def values_of(fields: Sequence[KeyField], document: Mapping[str, Any]) -> list[Any]:
+    """The values of these fields in a row's JSON."""
+    return [document.get(field.name, field.default) for field in fields]
+
+
+def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
+    """Encode the JSON values of the first fields. Raises ValueError if they can't be part of a key."""
+    encoded = b""
+    for field, value in zip(fields, values, strict=False):
+        try:
+            encoded += f"{_encode(field.kind, value)}#".encode()
+        except (ArithmeticError, ValueError):
+            wanted = "a string, a number or a bool" if field.kind == "json" else f"a finite {field.kind}"
+            raise ValueError(f"{field.name} is in a key or index, so it must be {wanted}, not {value!r:.80}") from None
+        if len(encoded) > MAX_KEY_BYTES:
+            raise ValueError(f"{field.name} is too long for a key or index, which has at most {MAX_KEY_BYTES} bytes")
+    return encoded
+
+
+def _encode(kind: Kind, value: Any) -> str:
+    match kind, value:
+        case _, None:
+            return "a"
+        case "json", bool():
+            return f"b:{value:d}"
+        case ("number", str()) | ("json" | "number", int() | float()):
+            return _encode_number(Decimal(str(value)))
+        case "json", str():
+            return "s:" + _ESCAPED.sub(lambda found: f"%{ord(found[0]):02X}", value)
+        case "time", str():
+            time = datetime.fromisoformat(value)
+            time = time.astimezone(UTC).replace(tzinfo=None) if time.tzinfo else time
+            return "t:" + time.isoformat(timespec="microseconds")
+    raise ValueError("it has another type")
+
+
+def _encode_number(number: Decimal) -> str:
+    if number.is_zero():
+        return "n"
+    if not number.is_finite() or abs(number.adjusted()) >= EXPONENT_BIAS:
+        raise ValueError("it is out of range")
+    text = f"{number.adjusted() + EXPONENT_BIAS:03}:" + "".join(map(str, number.as_tuple().digits)).rstrip("0")
+    # More digits make a negative number smaller, so its end must come after all digits.
+    return f"p{text}" if number > 0 else f"m{text.translate(_COMPLEMENT)}~"

@@ -1,0 +1,55 @@
+"""Commits of interactive transactions: the reads are validated, and the writes become one of etcd's transactions.
+
+Follows:  Kung and Robinson, TODS '81, "On Optimistic Methods for Concurrency Control", §4 "Serial Validation".
+Departs:  no write sets of earlier transactions are kept. Each key has the revision of its last change, even if it was
+          deleted, until a compaction.
+Evidence: tests/database/test_commits.py. Reasons: docs/decisions/0027-transactions-in-one-group.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.database import error_messages, mvcc
+from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Failure, Put, Txn
+from ostraka.database.results import Cost
+from ostraka.model.decimal_text import add_to_text
+from ostraka.model.machine import TableView
+
+# Compiled code reads a constant of its own module much faster than an imported name.
+_Add: Final = Add
+
+
+def validate(table: TableView, commit: CommitTransaction, revision: int, compact_revision: int) -> Txn | Failure:
+    """The transaction that executes a commit's writes, or the reason to refuse it. `revision`: the store's."""
+    if commit.revision > revision:
+        return error_messages.FUTURE_REVISION
+    if commit.reads and commit.revision < compact_revision:  # The compaction may have removed a deletion.
+        return error_messages.SNAPSHOT_COMPACTED
+    cost = Cost()
+    for key, range_end in commit.reads:
+        for row in mvcc.last_changes(table, key, range_end):
+            if mvcc.revision_of(row) > commit.revision:
+                return error_messages.conflict(mvcc.decode_pair(row).key)
+            if not cost.count_row(row):
+                return error_messages.READS_TOO_MANY
+    operations: list[Put | DeleteRange] = []
+    for write in commit.writes:
+        operation = _put_of_sum(table, write) if isinstance(write, _Add) else write
+        if isinstance(operation, Failure):
+            return operation
+        operations.append(operation)
+    return Txn((), tuple(operations))
+
+
+def needs_space(commit: CommitTransaction) -> bool:
+    """True unless the commit only deletes."""
+    return any(type(write) is not DeleteRange for write in commit.writes)
+
+
+def _put_of_sum(table: TableView, add: Add) -> Put | Failure:
+    old = mvcc.current(table, add.key)
+    total = add_to_text(b"0" if old is None else old.value, add.amount)
+    if total is None:
+        return error_messages.not_a_number(add.key)
+    return Put(add.key, total, 0 if old is None else old.lease)

@@ -1,0 +1,97 @@
+"""Transactions in the default keyspace of a real member: leases, locks, sums, and reservations."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from ostraka.client import AsyncClient, Client
+from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
+
+pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+
+
+@pytest.fixture
+def client(endpoint):
+    with Client(endpoint, timeout=30) as connected:
+        yield connected
+
+
+def test_keys_end_with_their_lease_or_ttl(client):
+    with client.watch(prefix="", puts=False) as deletions:
+        with client.lease(60) as lease, client.transaction() as t:
+            t.put("leased", lease=lease.id)
+            t.put("leased", "again", ignore_lease=True)
+            assert t.get("leased").lease == lease.id
+            t.put("brief", "1", ttl=2)
+            t.add("brief", 1)
+            with pytest.raises(TypeError, match=r"lease=lease\.id"):
+                t.put("k", lease=lease)
+        client.put("alone", ttl=2)
+        assert {next(deletions).key for _ in range(3)} == {b"leased", b"brief", b"alone"}
+    with pytest.raises(LeaseNotFound), client.transaction() as t:
+        t.put("a")
+        t.put("b", lease=lease.id)
+    for wrong in ({"ttl": 0}, {"ttl": 1.5}, {"ttl": 1, "lease": 1}):
+        with pytest.raises(ValueError, match=r"time to live|omit lease"):
+            client.put("k", **wrong)
+    assert not client.get_prefix("").kvs
+
+
+def test_only_the_owner_of_a_lock_or_leadership_commits(client):
+    for held in (client.lock("l"), client.election("e").campaign()):
+        with held:
+            with client.transaction() as t:
+                t.require(held)
+                t.put("k", "in time")
+            with pytest.raises(Conflict), client.transaction() as t:
+                t.require(held)
+                t.put("k", "too late")
+                client.delete(held.key)
+            client.put(held.key)
+            with pytest.raises(NotOwner), client.transaction() as t:
+                t.require(held)
+        assert client.get("k").value == b"in time"
+
+
+def test_a_sum_has_no_conflict_unless_it_is_read(client):
+    with client.transaction() as t:
+        t.get("other")
+        t.add("n", 5)
+        t.add("n", -7)
+        client.put("n", "100")
+    with pytest.raises(Conflict), client.transaction() as t:
+        t.add("n", 1)
+        assert t.get_prefix("n").kvs[0].value == b"99"
+        client.put("n", "text")
+    with pytest.raises(Refused, match="whole numbers"), client.transaction() as t:
+        t.add("n", 1)
+
+
+def test_a_backward_scan_conflicts_only_with_changes_in_its_pages(client):
+    for key in "bcd":
+        client.put(key)
+    with client.transaction() as t:
+        t.delete(next(t.scan(prefix="", reverse=True, page=1)).key)
+        client.put("a")
+    with pytest.raises(Conflict), client.transaction() as t:
+        t.delete(next(t.scan(prefix="", reverse=True, page=1)).key)
+        client.put("e")
+
+
+async def test_transactions_on_one_key_wait_for_each_other(endpoint):
+    runs = Counter()
+    async with AsyncClient(endpoint, timeout=30) as client:
+        await client.put("seats", "15")
+
+        @client.transactional
+        async def book(t, guest):
+            runs[guest] += 1
+            if seats := int((await t.get("seats")).value):
+                await t.put("seats", str(seats - 1))
+            return seats
+
+        assert sorted(await asyncio.gather(*map(book, range(20)))) == [0] * 5 + [*range(1, 16)]
+    assert max(runs.values()) <= 4, runs

@@ -1,0 +1,76 @@
+"""The order in which reservations are granted, and the writes that wait for them."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Put, ReserveKeys, Txn
+from ostraka.model.machine import Outcome
+from ostraka.server.kv.reservations import MAX_RESERVATIONS, RESERVATION_TIMEOUT, Reservations
+from tests.node.scripted import ManualClock
+
+
+class Queue:
+    """Reservations that are named by their ages. `answered`: these ages, and the proposed commands."""
+
+    def __init__(self):
+        self.clock, self.answered = ManualClock(), []
+        self.reservations = Reservations(self.clock)
+
+    def apply(self, command):
+        self.reservations.applied(None, Outcome([], [], False, [command]))
+        self.clock.run()
+
+    def reserve(self, age, *keys):
+        self.apply(command := ReserveKeys(b"%d" % age, age, tuple((key, b"") for key in keys), keys))
+        self.reservations.when_granted(command, partial(self.answered.append, age))
+
+    def end(self, age):
+        self.apply(CommitTransaction(0, (), (), b"%d" % age))
+
+    def write(self, command):
+        self.reservations.when_free(command, partial(self.answered.append, command))
+
+
+def test_the_oldest_rival_is_next():
+    queue = Queue()
+    for age, *keys in ((5, b"a"), (4, b"a"), (1, b"a", b"b"), (6, b"b"), (7, b"ab")):
+        queue.reserve(age, *keys)
+    assert queue.answered == [5, 7]
+    queue.end(5)
+    assert queue.answered == [5, 7, 1]
+    queue.end(1)
+    assert queue.answered == [5, 7, 1, 4, 6]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [Put(b"k"), DeleteRange(b"a", b"\0"), Txn((), (), (Put(b"k"),)), CommitTransaction(0, (), (Add(b"k", 1),))],
+)
+def test_a_write_waits_only_for_the_present_holder(write):
+    queue, own = Queue(), CommitTransaction(0, (), (Put(b"k"),), b"1")
+    queue.reserve(1, b"k")
+    queue.reserve(2, b"k")
+    for command in (write, DeleteRange(b"a", b"k"), own):
+        queue.write(command)
+    queue.end(1)
+    assert queue.answered == [1, DeleteRange(b"a", b"k"), own, write, 2]
+
+
+def test_a_large_reservation_covers_all_its_keys():
+    queue, keys = Queue(), [b"%d" % number * (number % 200 + 1) for number in range(1000)]
+    queue.reserve(1, *keys)
+    for key in (*keys, b"other"):
+        queue.write(Put(key))
+    assert queue.answered == [1, Put(b"other")]
+
+
+def test_reservations_are_limited_in_time_and_number():
+    queue = Queue()
+    for age in range(MAX_RESERVATIONS + 1):
+        queue.reserve(age, b"k")
+    assert queue.answered == [0, MAX_RESERVATIONS]
+    queue.clock.advance(2 * RESERVATION_TIMEOUT)
+    assert len(queue.answered) == MAX_RESERVATIONS + 1 and not queue.reservations.by_id

@@ -1,0 +1,31 @@
+"""Transactions and collections keep their promises with each engine, while members and programs fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.client.collections import indexes
+from ostraka.consensus.engines import ENGINES
+from ostraka.model.ids import SECOND
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.faults.fault_plan import PlannedFault
+from ostraka.simulation.faults.faults import Crashes, Partitions, Pauses
+from ostraka.simulation.faults.link_faults import DelayedRequests
+
+from .transaction_programs import Indexing, Paying
+
+FAULTS = [PlannedFault(fault, 1) for fault in (Partitions, Pauses, Crashes, DelayedRequests)]
+
+
+@pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("multipaxos", 3), ("pbft", 4)])
+def test_each_payment_is_executed_once(engine, nodes):
+    world = World(1, workload=Paying, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)
+    world.run(4 * SECOND)
+    assert len(world.workload.paid) > 10
+
+
+def test_indexes_and_rows_agree(monkeypatch):
+    monkeypatch.setattr(indexes, "STEP_ROWS", 2)
+    world = World(1, workload=Indexing, nodes=3, faults=FAULTS)
+    world.run(6 * SECOND)
+    assert {f"an index that is {state}" for state in ("building", "ready", "dropping")} <= world.counts.keys()

@@ -43,10 +43,12 @@ def lie_to_members() -> None:
 
 
 def lie_to_clients() -> None:
-    answered: Any = signed._Execute.answered
-    nothing = encode(RangeDone(1, (), False, 0))
-    patched: Any = signed._Execute
-    patched.answered = lambda asked, reply, error: answered(asked, nothing if reply else reply, error)
+    propose, nothing = signed.propose_signed, encode(RangeDone(1, (), False, 0))
+
+    def finds_nothing(group, request, answer):
+        propose(group, request, lambda reply, error: answer(nothing if reply else reply, error))
+
+    signed.propose_signed = finds_nothing
 
 
 def lie_to_watches() -> None:

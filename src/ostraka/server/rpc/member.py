@@ -65,21 +65,18 @@ class Member:
         call_last: Callable[[Callable[[], None]], object] | None = None,
         pause_after_reads: Callable[[Duration], Duration] | None = None,
     ) -> None:
-        """`addresses`: each member's peer URL. `state_size`: bytes of the state's files. `quota`: their limit; 0: none.
-
-        `leader_timeout`: a stream that requires a leader ends after this time without one.
-        """
+        """`addresses`: each member's peer URL. `state_size`: bytes of the state's files."""
         self.host: Final = host
         self.group: Final = group
         self.ready = ready  # True once this member has a state and is registered: then it serves clients.
         self.addresses: Final = addresses
         self.request_timeout: Final = request_timeout
-        self.leader_timeout: Final = leader_timeout
+        self.leader_timeout: Final = leader_timeout  # Streams that require a leader end after this time without one.
         self.max_request_bytes: Final = max_request_bytes
         self.max_message_bytes: Final = max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.max_txn_ops: Final = max_txn_ops
         self.state_size: Final = state_size
-        self.quota: Final = quota
+        self.quota: Final = quota  # Maximum size of the state in bytes; 0: none.
         self.max_learners = max_learners
         self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
@@ -97,10 +94,8 @@ class Member:
         self.internal_errors: Final = InternalErrors(host, self.tallies)
         self.range_successes: Final = Histogram()  # Durations of local reads.
         self.range_failures: Final = Histogram()
-        # Runs a callback at the end of this turn, before its sync: see `LoopClock`.
-        self.call_last: Final = call_last or host.clock.call_soon
-        # The pause that must follow a long range read: see `FairScheduler`.
-        self.pause_after_reads: Final = pause_after_reads or (lambda took: 0)
+        self.call_last: Final = call_last or host.clock.call_soon  # Runs a callback before this turn's sync.
+        self.pause_after_reads: Final = pause_after_reads or (lambda took: 0)  # See `FairScheduler`.
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)

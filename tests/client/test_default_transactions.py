@@ -16,6 +16,9 @@ pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"
 @pytest.fixture
 def client(endpoint):
     with Client(endpoint, timeout=30) as connected:
+        with connected.transaction() as t:  # The first commit may wait for the version of a new cluster.
+            t.put("first")
+        connected.delete("first")
         yield connected
 
 

@@ -69,9 +69,7 @@ class AsyncClient(AsyncKV):
     ) -> None:
         """`endpoints`: a list of `host:port`, `https://host:port` or `unix://path`, or one text with commas.
 
-        Without endpoints, the client reads the variables of the command line: `OSTRAKA_ENDPOINTS` (default:
-        127.0.0.1:2379), and those for TLS and login whose arguments are missing.
-
+        Without them, it reads `OSTRAKA_ENDPOINTS`, and the command line's variables for TLS and login.
         `timeout`: maximum seconds for a call.
         `sync_every`: seconds between automatic calls of `sync()`; 0: never.
         `keyspace`: the name of a sharded keyspace; "": the default one.
@@ -92,14 +90,9 @@ class AsyncClient(AsyncKV):
         """
         if endpoints is None:  # Other clients may talk to another cluster, which must not get the password.
             endpoints = environment.endpoints()
-            if verify is True:
-                ca_cert = ca_cert or environment.option("cacert")
-            if cert is None and not isinstance(verify, ssl.SSLContext):
-                cert, cert_key = environment.option("cert"), cert_key or environment.option("cert_key")
+            ca_cert, cert, cert_key = environment.complete_tls(ca_cert, cert, cert_key, verify)
             if not token and cluster_keys is None:
                 user, password = environment.complete_login(user, password)
-        if isinstance(endpoints, str):
-            endpoints = [each.strip() for each in endpoints.split(",") if each.strip()]
         login = Login(user, password, token) if user or password or token else None
         if login is not None and cluster_keys is not None:
             raise ValueError("PBFT clusters have no users: omit user, password and token")

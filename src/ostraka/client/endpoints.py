@@ -177,6 +177,8 @@ class Endpoints:
 
     def __init__(self, given: Iterable[str], tls: Tls | None = None) -> None:
         """`tls`: if it is given, endpoints without a scheme use TLS. Raises ValueError for invalid endpoints."""
+        if isinstance(given, str):
+            given = [each.strip() for each in given.split(",") if each.strip()]
         self._tls = tls
         self._default_tls: Final = tls is not None
         self._given: Final = [self._complete(parse_endpoint(text)) for text in given]

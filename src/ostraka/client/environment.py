@@ -18,6 +18,9 @@ VARIABLES: Final = {
 """The environment variable of each option. A password in a variable is not visible in the list of processes."""
 
 
+File = str | os.PathLike[str] | None
+
+
 def endpoints() -> str:
     """The endpoints, separated by commas."""
     return os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
@@ -26,6 +29,15 @@ def endpoints() -> str:
 def option(name: str) -> str | None:
     """The value for an option in `VARIABLES`; None if it is missing or empty."""
     return os.environ.get(VARIABLES[name]) or None
+
+
+def complete_tls(ca_cert: File, cert: File, cert_key: File, verify: object) -> tuple[File, File, File]:
+    """Fill in the missing files, as far as the client's argument `verify` leaves a use for them."""
+    if verify is True:
+        ca_cert = ca_cert or option("cacert")
+    if cert is None and isinstance(verify, bool):
+        cert, cert_key = option("cert"), cert_key or option("cert_key")
+    return ca_cert, cert, cert_key
 
 
 def complete_login(user: str, password: str) -> tuple[str, str]:

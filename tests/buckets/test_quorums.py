@@ -303,6 +303,7 @@ def test_a_former_owner_does_not_add_a_late_attempt_to_its_retry(meanwhile):
     cluster.run(5)
     cluster.divide([former], others, noticed=False)
     assert cluster.run(5, cluster.finish_ring_change)
+    assert cluster.run(5, lambda: all(cluster.members[each].replica.epoch == cluster.ring.epoch for each in others))
     cluster.run(0.1)
     assert cluster.ask(others[0], Change(1, b"key", Add(5), request=b"id", age=1)).value == 5
     late = []

@@ -53,6 +53,7 @@ check-python: install
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
+	$(BIN)/mypy --strict examples/shop/app.py
 	$(BIN)/lint-imports --no-cache
 
 NPM := $(shell command -v npm)

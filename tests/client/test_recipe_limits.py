@@ -26,6 +26,7 @@ from ostraka.recipes import (
     AsyncSemaphore,
     barriers,
     queue,
+    queue_worker,
     registry,
 )
 from ostraka.recipes.blocking import in_thread
@@ -40,6 +41,7 @@ ALARM = "/etcdserverpb.Maintenance/Alarm"
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(queue, "FULL_PAUSE", 0.02, raising=False)
+    monkeypatch.setattr(queue_worker, "FULL_PAUSE", 0.02)
     monkeypatch.setattr(registry, "REGISTER_PAUSE", 0.02, raising=False)
 
 

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 
 from ostraka.client import Put
+from ostraka.client.locks import wait_for_any
 from ostraka.database import commands
 from ostraka.errors import Lost, NotExecuted, Undone
 from ostraka.recipes import (
@@ -58,6 +59,11 @@ class Recipe(Programs):
 
     def check(self):
         assert self.results, "the recipe has never worked"
+
+    def items(self):
+        """The values of all items of the queue `jobs` after the run."""
+        prefixes = (b"jobs/", b"__jobs/taken/", b"__jobs/delayed/", b"__jobs/failed/")
+        return [pair.value for prefix in prefixes for pair in self.pairs(prefix).values()]
 
     def pairs(self, prefix):
         """The pairs in the database after the run, by key."""
@@ -180,7 +186,7 @@ class Queueing(Recipe):
         super().check()
         done = self.pairs(b"results/")
         assert all(pair.version == 1 for pair in done.values()), "a job was done twice"
-        waiting = {pair.value for pair in (self.pairs(b"jobs/") | self.pairs(b"__jobs/taken/")).values()}
+        waiting = set(self.items())
         finished = {key.removeprefix(b"results/") for key in done}
         assert self.added <= waiting | finished, f"lost: {self.added - waiting - finished}"
         assert not waiting & finished, f"would be done twice: {waiting & finished}"
@@ -302,6 +308,53 @@ class Ordering(Recipe):
         super().check()
         assert not self.refused & self.paid, f"not executed, but paid: {self.refused & self.paid}"
         assert all(pair.version == 1 for pair in self.pairs(b"paid/").values()), "a payment was written twice"
+
+
+class Background(Recipe):
+    """A leader starts sagas, whose steps count, sleep and add items. Items count, or fail. Each count happens once."""
+
+    number, had_two_leaders = 0, False
+
+    async def program(self, client, number):
+        saga, queue = Saga("s", ttl=TTL), AsyncQueue(client, "jobs", ttl=TTL, attempts=2, retry_delay=0.05)
+
+        @saga.step
+        async def count(step, t):
+            await t.add(f"counts/step/{step.data}", 1)
+            step.sleep_after(0.05)
+
+        @saga.step
+        async def send(step, t):
+            await t.add(f"counts/sent/{step.data}", 1)
+            await queue.put(str(step.data), delay=step.data % 2 / 10, transaction=t)
+
+        async def start(leadership):
+            self.had_two_leaders |= not all(each.lost.is_set() for each in self.held.values())  # `lead` catches errors.
+            self.held[number] = leadership
+            while True:
+                self.number += 1
+                await saga.start(client, str(self.number), self.number)
+                await asyncio.sleep(0.25)
+
+        async with queue:
+            leading = AsyncElection(client, "chief", ttl=TTL).lead(start)
+            await wait_for_any(leading, saga.work(client), self.consume(client, queue))
+
+    async def consume(self, client, queue):
+        while True:
+            with contextlib.suppress(ZeroDivisionError):
+                async with queue.take() as item, client.transaction() as t:
+                    assert item.attempt <= 2
+                    await t.add(b"counts/done/" + item.value, 1)
+                    await item.done(transaction=t)
+                    _ = 1 / (int(item.value) % 3)
+
+    def check(self):
+        assert not self.had_two_leaders, "two functions ran with a leadership"
+        assert all(pair.value == b"1" for pair in self.pairs(b"counts/").values()), "something was counted twice"
+        sent, done = ([key[len(each) :] for key in self.pairs(each)] for each in (b"counts/sent/", b"counts/done/"))
+        assert sorted(done + self.items()) == sorted(sent), "an item is lost or doubled"
+        assert sent, "the recipe has never worked"
 
 
 PROGRAMS = [

@@ -114,6 +114,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     ),
     "lock": Command("commands.data.locks.lock", "hold a lock while a command runs"),
     "elect": Command("commands.data.locks.elect", "be a candidate in a leader election, or observe it"),
+    "saga": Command("commands.data.saga.saga", "list the runs of sagas, with their states and last errors"),
     "user": Group(
         "add, change and list users",
         {

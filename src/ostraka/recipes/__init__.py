@@ -4,12 +4,13 @@ Each class for asyncio, such as `AsyncLock`, has a version for threads, such as 
 
 - `locks`          locks, read-write locks, semaphores, and elections of a leader
 - `barriers`       barriers, and double barriers
-- `queue`          queues whose items return if their worker dies
+- `queue`          queues whose items return if their worker dies; with `queue_keys` and `queue_worker`
 - `counter`        counters
 - `registry`       the running instances of a service
 - `configuration`  settings, with callbacks for changes
-- `saga`           work that crosses systems, as steps that can be undone
+- `saga`           work that crosses systems, as steps that can be undone; with the modules `saga_…`
 - `blocking`       the versions for threads
+- `clients`        checks that a recipe gets the right kind of client
 - `base`, `mirror` parts that the recipes share
 """
 
@@ -32,8 +33,9 @@ from ostraka.recipes.configuration import AsyncConfiguration
 from ostraka.recipes.counter import AsyncCounter
 from ostraka.recipes.locks import AsyncElection, AsyncLock, AsyncReadWriteLock, AsyncSemaphore
 from ostraka.recipes.mirror import Change
-from ostraka.recipes.queue import AsyncItem, AsyncQueue
+from ostraka.recipes.queue import AsyncItem, AsyncQueue, FailedItem
 from ostraka.recipes.registry import AsyncRegistration, AsyncRegistry, Instance
+from ostraka.recipes.saga import Impossible, RunStatus, Saga, Step, StepDefinition
 
 __all__ = [
     "AsyncBarrier",
@@ -54,6 +56,8 @@ __all__ = [
     "Counter",
     "DoubleBarrier",
     "Election",
+    "FailedItem",
+    "Impossible",
     "Instance",
     "Item",
     "Lock",
@@ -61,5 +65,9 @@ __all__ = [
     "ReadWriteLock",
     "Registration",
     "Registry",
+    "RunStatus",
+    "Saga",
     "Semaphore",
+    "Step",
+    "StepDefinition",
 ]

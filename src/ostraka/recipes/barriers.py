@@ -18,6 +18,7 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.client.outcomes import after_effect
 from ostraka.errors import NotOwner, OstrakaError, Refused
 from ostraka.recipes.base import WAIT_TIMEOUT
+from ostraka.recipes.clients import async_client
 
 
 class AsyncBarrier:
@@ -34,7 +35,7 @@ class AsyncBarrier:
         self.name: Final = as_bytes(name)
         self.lost = AsyncLoss()
         """Another client has opened the barrier after this one had closed it."""
-        self._client: Final = client
+        self._client: Final = async_client(client, self)
         self._timeout: Final = timeout
         self._watching: asyncio.Task[None] | None = None  # Runs while this client keeps the barrier closed.
 
@@ -93,7 +94,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
 
         `timeout`: maximum seconds for entering, and for leaving; None: no limit.
         """
-        super().__init__(client._calls, name, ttl, None)
+        super().__init__(async_client(client, self)._calls, name, ttl, None)
         self._timeout = timeout
         self._clients: Final = clients
         self._ready: Final = self.name + b"/ready"

@@ -1,16 +1,75 @@
-"""The time limit of all recipes, and `commit` for transactions that must be executed once."""
+"""Parts that the recipes share: their time limit, delays, stored errors, and repetitions after errors."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
 
 from ostraka.client import AsyncClient, Txn, TxnResult
-from ostraka.errors import NoSpace, NotExecuted, OutcomeUnknown
+from ostraka.client.calls import Calls
+from ostraka.client.outcomes import is_temporary
+from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
+from ostraka.model.ids import SECOND
 
 WAIT_TIMEOUT: Final = 60.0
 """Default limit for each wait of a recipe, in seconds."""
 RETRY_PAUSE: Final = 0.1  # Seconds before a failed transaction is repeated.
+RESTART_PAUSE: Final = 1.0  # Seconds before work in the background begins again.
+MAX_DELAY: Final = 3_000_000_000  # Maximum seconds of a delay. So times keep their 19 digits, and sort as text.
+MAX_FAILURE_BYTES: Final = 1000  # Maximum length of a stored error. JSON's escapes may double it.
+
+Answer = TypeVar("Answer")
+
+log = logging.getLogger("ostraka.recipes")
+
+
+def time_after(seconds: float) -> int:
+    """The time after a delay, in nanoseconds since 1970. Raises ValueError."""
+    if not 0 <= seconds <= MAX_DELAY:
+        raise ValueError(f"a delay is from 0 to {MAX_DELAY:,} seconds, not {seconds!r}")
+    return time.time_ns() + round(seconds * SECOND)
+
+
+def seconds_until(moment: int) -> float:
+    """The seconds until a result of `time_after`; 0 if it has passed."""
+    return max(0, moment - time.time_ns()) / SECOND
+
+
+def backoff(first: float, failures: int, longest: float) -> float:
+    """The seconds to wait after this number of failures: `first`, and twice as long after each further one."""
+    return min(first * (1 << min(failures - 1, 64)), max(first, longest))
+
+
+def error_text(error: BaseException, prefix: str = "") -> str:
+    """An error as one printable line of at most `MAX_FAILURE_BYTES`."""
+    text = f"{prefix}{type(error).__name__}"
+    with contextlib.suppress(Exception):  # This runs the user's `__str__`.
+        text = f"{text}: {error}"[:MAX_FAILURE_BYTES]
+    text = "".join(each if each.isprintable() else " " for each in text)
+    return text.encode()[:MAX_FAILURE_BYTES].decode(errors="ignore")
+
+
+async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]) -> Answer | None:
+    """Repeat an attempt after each error that may pass, without a time limit. None: the client was closed."""
+    try:
+        while not calls.endpoints.closed:
+            try:
+                return await attempt()
+            except OstrakaError as error:
+                may_pass = is_temporary(error) or isinstance(error, Lost | LeaseNotFound | OutcomeUnknown)
+                if not may_pass and not calls.endpoints.closed:
+                    raise
+                await asyncio.sleep(RESTART_PAUSE)
+                if not calls.endpoints.closed:
+                    log.warning("work in the background begins again after an error: %s", error)
+    except asyncio.CancelledError:
+        if not calls.endpoints.closed:  # The last client for threads ends its event loop, too.
+            raise
+    return None
 
 
 async def commit(client: AsyncClient, txn: Txn, within: float = WAIT_TIMEOUT) -> tuple[TxnResult, bool]:

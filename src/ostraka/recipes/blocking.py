@@ -6,7 +6,10 @@ Callbacks run in threads of their own, so they may use the client.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
+import inspect
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
@@ -15,8 +18,10 @@ from ostraka.client.blocking import Held, QueuedKey
 from ostraka.client.operations import Key, Put, ValueData
 from ostraka.client.threads import BlockingContext, BlockingWrapper
 from ostraka.client.threads import blocking as as_blocking
+from ostraka.errors import NotExecuted
 from ostraka.recipes import barriers, configuration, counter, locks, mirror, queue, registry
-from ostraka.recipes.base import WAIT_TIMEOUT
+from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, log
+from ostraka.recipes.clients import inner_client
 from ostraka.recipes.mirror import Change
 
 OnChange = Callable[[Change], None]
@@ -27,7 +32,7 @@ class Lock(blocking.Lock):
 
     def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
         """See `AsyncLock`."""
-        super().__init__(locks.AsyncLock(client._wrapped, name, ttl=ttl, timeout=timeout), client._thread)
+        super().__init__(locks.AsyncLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread)
 
 
 class ReadWriteLock(BlockingWrapper[locks.AsyncReadWriteLock]):
@@ -35,7 +40,9 @@ class ReadWriteLock(BlockingWrapper[locks.AsyncReadWriteLock]):
 
     def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
         """See `AsyncReadWriteLock`."""
-        super().__init__(locks.AsyncReadWriteLock(client._wrapped, name, ttl=ttl, timeout=timeout), client._thread)
+        super().__init__(
+            locks.AsyncReadWriteLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread
+        )
 
     def read(self) -> blocking.Lock:
         """A lock that excludes writers. Enter or acquire it."""
@@ -53,7 +60,7 @@ class Semaphore(blocking.Lock):
         self, client: Client, name: Key, slots: int, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncSemaphore`."""
-        self._semaphore = locks.AsyncSemaphore(client._wrapped, name, slots, ttl=ttl, timeout=timeout)
+        self._semaphore = locks.AsyncSemaphore(inner_client(client, self), name, slots, ttl=ttl, timeout=timeout)
         super().__init__(self._semaphore, client._thread)
 
     @property
@@ -67,7 +74,32 @@ class Election(blocking.Election):
 
     def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
         """See `AsyncElection`."""
-        super().__init__(locks.AsyncElection(client._wrapped, name, ttl=ttl, timeout=timeout), client._thread)
+        self._election = locks.AsyncElection(inner_client(client, self), name, ttl=ttl, timeout=timeout)
+        super().__init__(self._election, client._thread)
+
+    def lead(self, function: Callable[[blocking.Leadership], object], value: Key = b"") -> None:
+        """Run a function in this thread whenever this program leads: see `AsyncElection.lead`.
+
+        A thread can't be cancelled. So the function must return at the loss: pause with `leadership.lost.wait(60)`.
+        """
+        if inspect.iscoroutinefunction(function):
+            raise TypeError("Election.lead would not await this function: use AsyncElection, or omit `async`")
+        endpoints = self._election._calls.endpoints
+        try:
+            while (won := self._thread.wait(self._election._win(value))) is not None:
+                leadership = blocking.Leadership(won, self._thread)
+                try:
+                    function(leadership)
+                    if not leadership.lost.is_set():
+                        return
+                except Exception:  # noqa: BLE001 - the function is the user's.
+                    log.exception("the leader of %r has failed, and campaigns again", self.name)
+                finally:
+                    leadership.resign()
+                time.sleep(RESTART_PAUSE)
+        except (NotExecuted, concurrent.futures.CancelledError):
+            if not endpoints.closed:
+                raise
 
 
 class Barrier(Held[barriers.AsyncBarrier]):
@@ -75,7 +107,7 @@ class Barrier(Held[barriers.AsyncBarrier]):
 
     def __init__(self, client: Client, name: Key, *, timeout: float | None = WAIT_TIMEOUT) -> None:
         """See `AsyncBarrier`."""
-        super().__init__(barriers.AsyncBarrier(client._wrapped, name, timeout=timeout), client._thread)
+        super().__init__(barriers.AsyncBarrier(inner_client(client, self), name, timeout=timeout), client._thread)
 
     close = as_blocking(barriers.AsyncBarrier.close)
     open = as_blocking(barriers.AsyncBarrier.open)
@@ -89,7 +121,7 @@ class DoubleBarrier(QueuedKey[barriers.AsyncDoubleBarrier], BlockingContext[barr
         self, client: Client, name: Key, clients: int, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncDoubleBarrier`."""
-        barrier = barriers.AsyncDoubleBarrier(client._wrapped, name, clients, ttl=ttl, timeout=timeout)
+        barrier = barriers.AsyncDoubleBarrier(inner_client(client, self), name, clients, ttl=ttl, timeout=timeout)
         super().__init__(barrier, client._thread)
 
     enter = as_blocking(barriers.AsyncDoubleBarrier.enter)
@@ -109,6 +141,11 @@ class Item(Held[queue.AsyncItem], BlockingContext[queue.AsyncItem]):
         """The fencing token: larger than that of every earlier worker."""
         return self._wrapped.token
 
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1."""
+        return self._wrapped.attempt
+
     wait = as_blocking(queue.AsyncItem.wait)
     done = as_blocking(queue.AsyncItem.done)
     give_back = as_blocking(queue.AsyncItem.give_back)
@@ -117,13 +154,25 @@ class Item(Held[queue.AsyncItem], BlockingContext[queue.AsyncItem]):
 class Queue(BlockingContext[queue.AsyncQueue]):
     """The blocking version of `AsyncQueue`."""
 
-    def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self,
+        client: Client,
+        name: Key,
+        *,
+        ttl: int = 10,
+        timeout: float | None = WAIT_TIMEOUT,
+        attempts: int | None = 10,
+        retry_delay: float = 1.0,
+    ) -> None:
         """See `AsyncQueue`."""
-        super().__init__(queue.AsyncQueue(client._wrapped, name, ttl=ttl, timeout=timeout), client._thread)
+        wrapped = queue.AsyncQueue(
+            inner_client(client, self), name, ttl=ttl, timeout=timeout, attempts=attempts, retry_delay=retry_delay
+        )
+        super().__init__(wrapped, client._thread)
 
-    def item(self, value: ValueData) -> Put:
-        """An operation that adds an item, for a transaction of your own."""
-        return self._wrapped.item(value)
+    def item(self, value: ValueData, *, delay: float = 0.0) -> Put:
+        """An operation that adds an item, for a `Txn` of your own."""
+        return self._wrapped.item(value, delay=delay)
 
     def take(self) -> Item:
         """The next item. Enter it to wait for it."""
@@ -131,6 +180,10 @@ class Queue(BlockingContext[queue.AsyncQueue]):
 
     close = as_blocking(queue.AsyncQueue.close)
     put = as_blocking(queue.AsyncQueue.put)
+    length = as_blocking(queue.AsyncQueue.length)
+    failed = as_blocking(queue.AsyncQueue.failed)
+    retry = as_blocking(queue.AsyncQueue.retry)
+    discard = as_blocking(queue.AsyncQueue.discard)
 
 
 class Counter(Held[counter.AsyncCounter]):
@@ -138,7 +191,7 @@ class Counter(Held[counter.AsyncCounter]):
 
     def __init__(self, client: Client, name: Key, *, timeout: float | None = WAIT_TIMEOUT) -> None:
         """See `AsyncCounter`."""
-        super().__init__(counter.AsyncCounter(client._wrapped, name, timeout=timeout), client._thread)
+        super().__init__(counter.AsyncCounter(inner_client(client, self), name, timeout=timeout), client._thread)
 
     get = as_blocking(counter.AsyncCounter.get)
     add = as_blocking(counter.AsyncCounter.add)
@@ -164,7 +217,7 @@ class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str])
     ) -> None:
         """See `AsyncConfiguration`."""
         call = None if on_change is None else in_thread(on_change)
-        settings = configuration.AsyncConfiguration(client._wrapped, prefix, call, timeout=timeout)
+        settings = configuration.AsyncConfiguration(inner_client(client, self), prefix, call, timeout=timeout)
         super().__init__(settings, client._thread)
 
     def __getitem__(self, name: str) -> str:
@@ -189,7 +242,9 @@ class Registry(Mirror[registry.AsyncRegistry]):
     ) -> None:
         """See `AsyncRegistry`."""
         call = None if on_change is None else in_thread(on_change)
-        super().__init__(registry.AsyncRegistry(client._wrapped, service, call, timeout=timeout), client._thread)
+        super().__init__(
+            registry.AsyncRegistry(inner_client(client, self), service, call, timeout=timeout), client._thread
+        )
 
     def register(self, address: str, metadata: Any = None, *, ttl: int = 10) -> Registration:
         """Register an instance while the returned context is entered: see `AsyncRegistry.register`."""

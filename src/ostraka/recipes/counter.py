@@ -18,6 +18,7 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.client.outcomes import after_effect
 from ostraka.errors import EventsLost, OutcomeUnknown
 from ostraka.recipes.base import WAIT_TIMEOUT, commit
+from ostraka.recipes.clients import async_client
 
 
 class AsyncCounter:
@@ -34,7 +35,7 @@ class AsyncCounter:
         """Another client has deleted the counter, so it has begun at 0 again. `get` and `add` notice this."""
         self._created = 0  # The revision at which the counter was created, as far as this client knows.
         self._changer: Final = self.name + b"/changer"  # The key with the id of the last change.
-        self._client: Final = client
+        self._client: Final = async_client(client, self)
         self._timeout: Final = timeout
 
     async def get(self) -> int:

@@ -10,14 +10,17 @@ Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
 
 from __future__ import annotations
 
+import asyncio
 import re
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete, Get, Put, RangeResult, Txn, locks
 from ostraka.client.locks import is_key_of, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner
-from ostraka.recipes.base import WAIT_TIMEOUT
+from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, log, through_outages
+from ostraka.recipes.clients import async_client
 
 _READER_OR_WRITER: Final = re.compile(rb"(read/|write/)?-?[0-9a-f]+")
 
@@ -34,7 +37,7 @@ class AsyncLock(locks.AsyncLock):
 
         `timeout`: maximum seconds to wait for it; None: no limit.
         """
-        super().__init__(client._calls, name, ttl, None)
+        super().__init__(async_client(client, self)._calls, name, ttl, None)
         self._timeout = timeout
 
 
@@ -49,7 +52,7 @@ class AsyncReadWriteLock:
     def __init__(self, client: AsyncClient, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
         """The arguments are those of `AsyncLock`."""
         self.name: Final = as_bytes(name)
-        self._client: Final = client
+        self._client: Final = async_client(client, self)
         self._ttl: Final = ttl
         self._timeout: Final = timeout
 
@@ -149,7 +152,7 @@ class AsyncElection(locks.AsyncElection):
 
         `timeout`: maximum seconds for which a candidate waits; None: no limit.
         """
-        super().__init__(client._calls, name, ttl, None)
+        super().__init__(async_client(client, self)._calls, name, ttl, None)
         self._timeout: Final = timeout
 
     def campaign(self, value: Key = b"") -> AsyncLeadership:
@@ -157,3 +160,29 @@ class AsyncElection(locks.AsyncElection):
         candidate = super().campaign(value)
         candidate._timeout = self._timeout
         return candidate
+
+    async def lead(self, function: Callable[[AsyncLeadership], Awaitable[object]], value: Key = b"") -> None:
+        """Run a function whenever this program leads. At the loss, cancel it, and campaign again, with no time limit.
+
+        An exception of the function is logged, and gives up the leadership. This call ends when the function returns
+        while it leads, or when the client is closed. It raises only lasting errors, such as PermissionDenied.
+        """
+
+        async def work(leadership: AsyncLeadership) -> None:
+            await function(leadership)
+
+        while (leadership := await self._win(value)) is not None:
+            try:
+                await wait_for_any(work(leadership), leadership.lost.wait())
+                if not leadership.lost.is_set():
+                    return
+            except Exception:  # noqa: BLE001 - the function is the user's.
+                log.exception("the leader of %r has failed, and campaigns again", self.name)
+            finally:
+                await leadership.resign()
+            await asyncio.sleep(RESTART_PAUSE)
+
+    async def _win(self, value: Key) -> AsyncLeadership | None:
+        """Campaign until this program leads. None: the client was closed."""
+        without_limit = super().campaign
+        return await through_outages(self._calls, lambda: without_limit(value).__aenter__())

@@ -22,6 +22,7 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.client.outcomes import is_temporary
 from ostraka.errors import Compacted, EventsLost, OstrakaError
 from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT
+from ostraka.recipes.clients import async_client
 
 log = logging.getLogger("ostraka.recipes")
 
@@ -53,7 +54,7 @@ class AsyncMirror:
         """The revision of the last change that the copy contains."""
         self.lost = AsyncLoss()
         """The end of the updates: the context was left, or the watch has failed."""
-        self._client: Final = client
+        self._client: Final = async_client(client, self)
         self._on_change: Final = on_change
         self._timeout: Final = timeout
         self._following: asyncio.Task[None] | None = None

@@ -2,7 +2,7 @@
 
 A worker moves an item from the queue to a key of its own. When the work is done, it deletes that key, in one
 transaction with the results. Each worker has a key with a lease. If that key disappears, the oldest living worker moves
-the items back to their places.
+the items back to their places. After an error, an item moves to the delayed items, or to the failed ones.
 
 Two kinds of items can't be moved, and stay in the queue while a worker has them. If the item is too large for the
 transaction, the worker claims it with a key that has its lease. If the database is full, it writes nothing, so other
@@ -19,35 +19,52 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
-import re
-import secrets
-import time
-from collections.abc import Awaitable, Callable, Container
+from functools import partial
 from typing import Final, Self
 
-from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, KeyValue, ModRevision, Put, Txn, Version
-from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
+import msgspec
+
+from ostraka.client import (
+    AsyncClient,
+    AsyncLoss,
+    AsyncTransaction,
+    Delete,
+    Get,
+    ModRevision,
+    Put,
+    Transaction,
+    Txn,
+)
+from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.locks import (
-    LEASE_ID,
-    RETRY_PAUSE,
-    AsyncLock,
-    AsyncQueuedKey,
-    is_key_of,
+    _range,
     time_limit,
     wait_for_any,
     wait_for_event,
 )
-from ostraka.client.operations import Key, Operation, ValueData, as_bytes, prefix_end
+from ostraka.client.operations import Key, Operation, ValueData, as_bytes
 from ostraka.client.results import RangeResult
-from ostraka.errors import Interrupted, Lost, NoSpace, NotOwner, OstrakaError, TooLarge
-from ostraka.recipes.base import WAIT_TIMEOUT, commit
+from ostraka.errors import Compacted, Interrupted, Lost, NoSpace, NotOwner, OstrakaError
+from ostraka.recipes.base import MAX_DELAY, WAIT_TIMEOUT, backoff, commit, error_text, log
+from ostraka.recipes.clients import async_client, own_transaction
+from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, failures_of, is_item, name_of
+from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
 
-FULL_PAUSE: Final = 1.0  # Seconds between two attempts while the database is full.
+FAILED_PAGE: Final = 20  # Failed items in one request. Each may have a megabyte.
+MAX_RETRY_DELAY: Final = 300.0  # Seconds. The delay after a failure doubles up to this limit.
 
-_ITEM: Final = re.compile(rb"\d+-[0-9a-f]{8}|\d{19}")  # The end of an item's key, in our format or in Go's.
 
-log = logging.getLogger("ostraka.recipes")
+class FailedItem(msgspec.Struct, frozen=True):
+    """An item that has used all its attempts."""
+
+    id: str
+    """Its name for `retry` and `discard`."""
+    value: bytes
+    """The value that was added."""
+    attempts: int
+    """The number of its attempts."""
+    error: str
+    """The error of the last one."""
 
 
 class AsyncQueue:
@@ -60,18 +77,34 @@ class AsyncQueue:
             await item.done(Put("thumbnails/cat", small))       # Both happen, or nothing.
     """
 
-    def __init__(self, client: AsyncClient, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self,
+        client: AsyncClient,
+        name: Key,
+        *,
+        ttl: int = 10,
+        timeout: float | None = WAIT_TIMEOUT,
+        attempts: int | None = 10,
+        retry_delay: float = 1.0,
+    ) -> None:
         """`ttl`: seconds after the death of a worker until its items return.
 
         `timeout`: maximum seconds to wait for an item; None: no limit.
+        `attempts`: an item moves to the `failed` items after this number of failures; None: never.
+        `retry_delay`: seconds for which an item waits after its first error. It doubles up to five minutes.
         """
+        if (attempts is not None and attempts < 1) or not 0 <= retry_delay <= MAX_DELAY:
+            raise ValueError(f"attempts must be 1 or more, and retry_delay from 0 to {MAX_DELAY:,} seconds")
         self.name: Final = as_bytes(name)
-        self._client: Final = client
+        self._keys: Final = QueueKeys(self.name)
+        self._attempts: Final = attempts
+        self._retry_delay: Final = retry_delay
+        self._client: Final = async_client(client, self)
         self._ttl: Final = ttl
         self._timeout: Final = timeout
-        self._worker: _Worker | None = None
+        self._worker: QueueWorker | None = None
         self._closings = 0  # The number of calls of `close`. A take that has begun before one of them ends.
-        self._unclaimed: Final[dict[bytes, _Taken]] = {}  # The items that were taken from a full database, by key.
+        self._unclaimed: Final[dict[bytes, TakenItem]] = {}  # Items in the queue that this object must skip, by key.
         self._taking: Final = asyncio.Lock()  # One task at a time takes an item.
 
     async def __aenter__(self) -> Self:
@@ -93,19 +126,66 @@ class AsyncQueue:
         if worker is not None:
             await worker.stop()
 
-    def item(self, value: ValueData) -> Put:
-        """An operation that adds an item, for a transaction of your own."""
-        return Put(self.name + b"/%d-%s" % (time.time_ns(), secrets.token_hex(4).encode()), value)
+    def item(self, value: ValueData, *, delay: float = 0.0) -> Put:
+        """An operation that adds an item, for a `Txn` of your own."""
+        return Put(self._keys.new(delay), value)
 
-    async def put(self, value: ValueData) -> None:
-        """Add an item. Raises OutcomeUnknown if it may have been added, and NotExecuted if it was not."""
-        await self._client.commit(Txn().then(self.item(value)))
+    async def put(
+        self, value: ValueData, *, delay: float = 0.0, transaction: AsyncTransaction | Transaction | None = None
+    ) -> None:
+        """Add an item. Raises OutcomeUnknown if it may have been added, and NotExecuted if it was not.
+
+        `delay`: seconds until a worker can take it. `transaction`: add it when this transaction commits.
+        """
+        item = self.item(value, delay=delay)
+        if transaction is None:
+            await self._client.commit(Txn().then(item))
+        else:
+            await own_transaction(self._client, transaction).put(item.key, value)
+
+    async def length(self) -> int:
+        """The number of items that are ready, delayed or taken, at one revision. It reads all their keys."""
+        keys = self._keys
+        while True:
+            revision = (await self._client.range(keys.ready, count_only=True)).revision
+            scan = partial(self._client.scan, revision=revision, keys_only=True)
+            with contextlib.suppress(Compacted):
+                count = sum([keys.holder(pair.key) is not None async for pair in scan(prefix=keys.taken)])
+                for prefix in (keys.ready, keys.delayed):
+                    count += sum([is_item(prefix, pair.key) async for pair in scan(prefix + b"0", prefix + b":")])
+                return count
+
+    async def failed(self, limit: int = 100) -> list[FailedItem]:
+        """The first items that have used all their attempts. They stay until you `retry` or `discard` them."""
+        found: list[FailedItem] = []
+        async for pair in self._client.scan(prefix=self._keys.failed, page=FAILED_PAGE):
+            if len(found) >= limit:
+                break
+            if is_item(self._keys.failed, pair.key):
+                name = name_of(pair.key)
+                error = await self._client.get(self._keys.errors + name)
+                text = "" if error is None else error.value.decode(errors="replace")
+                found.append(FailedItem(name.decode(), pair.value, failures_of(name), text))
+        return found
+
+    async def retry(self, item_id: str) -> None:
+        """Move a failed item to the end of the queue, with all its attempts. If it is gone, nothing happens."""
+        if (pair := await self._client.get(self._keys.failed + as_bytes(item_id))) is not None:
+            txn = self._discarding(item_id).when(ModRevision(pair.key) == pair.mod_revision)
+            await commit(self._client, txn.then(self.item(pair.value)))
+
+    async def discard(self, item_id: str) -> None:
+        """Delete a failed item. If it is gone, nothing happens."""
+        await commit(self._client, self._discarding(item_id))
+
+    def _discarding(self, item_id: str) -> Txn:
+        return Txn().then(*(Delete(prefix + as_bytes(item_id)) for prefix in (self._keys.failed, self._keys.errors)))
 
     def take(self) -> AsyncItem:
         """The next item. Enter it to wait for it."""
         return AsyncItem(self)
 
-    async def _take(self) -> _Taken:
+    async def _take(self) -> TakenItem:
         """Wait for an item, and take it."""
         closings = self._closings
         async with self._taking:
@@ -124,31 +204,38 @@ class AsyncQueue:
                 await asyncio.sleep(FULL_PAUSE)
         raise NotOwner(f"the queue {self.name!r} was closed")
 
-    async def _start_worker(self, closings: int) -> _Worker | None:
+    async def _start_worker(self, closings: int) -> QueueWorker | None:
         """A new worker. None: the queue was closed meanwhile."""
-        worker = _Worker(self._client, self.name, self._ttl, self._unclaimed)
+        worker = QueueWorker(self._client, self._keys, self._ttl, self._attempts, self._unclaimed)
         await worker.start()
         if closings == self._closings:
             return worker
         await worker.stop()
         return None
 
-    async def _take_unclaimed(self) -> _Taken | None:
+    async def _take_unclaimed(self) -> TakenItem | None:
         """Take the first item without a write. None: there is none."""
 
         async def read(query: Get) -> RangeResult:
             return await self._client.range(query.key, query.end, limit=query.limit)
 
-        search = _Search(read, self.name, self._unclaimed)
+        search = ItemSearch(read, self._keys, self._unclaimed)
         while (pair := await search.next()) is not None:
-            if await self._client.get(_claim_of(self.name, pair)) is None:
+            if await self._client.get(self._keys.claim(pair.key)) is None:
                 log.warning("the database is full, so other workers of %r may take the same item", self.name)
-                self._unclaimed[pair.key] = taken = _Taken(None, pair, b"", search.revision)
+                self._unclaimed[pair.key] = taken = TakenItem(None, pair, b"", search.revision)
                 self._client._calls.in_background(self._watch_unclaimed(taken))
                 return taken
         return None
 
-    async def _watch_unclaimed(self, taken: _Taken) -> None:
+    async def _return_later(self, taken: TakenItem, delay: float) -> None:
+        """Keep an item that can't move to the delayed items, and then return it."""
+        await asyncio.sleep(delay)
+        self._unclaimed.pop(taken.pair.key, None)
+        if taken.worker is not None:
+            await taken.worker.return_item(taken, taken.pair.key)
+
+    async def _watch_unclaimed(self, taken: TakenItem) -> None:
         """Set `lost` when another worker has finished or moved an item that is still in the queue."""
         client, pair, revision = self._client, taken.pair, taken.token
         while not taken.lost.is_set():
@@ -165,92 +252,66 @@ class AsyncQueue:
             revision = found.revision
 
 
-class _Search:
-    """A search for the items of a queue, in their order. Other keys may have the same prefix."""
-
-    def __init__(self, read: Callable[[Get], Awaitable[RangeResult]], queue: bytes, skipped: Container[bytes]) -> None:
-        self.revision = 0  # The revision of the first read. Later changes may have been missed.
-        self._read: Final = read
-        self._prefix: Final = queue + b"/"
-        self._skipped: Final = skipped
-        self._start = self._prefix + b"0"
-
-    async def next(self) -> KeyValue | None:
-        """The next item; None after the last one."""
-        while True:
-            found = await self._read(Get(self._start, self._prefix + b":", limit=1))  # ":" follows the digits.
-            self.revision = self.revision or found.revision
-            if not found.kvs:
-                return None
-            [pair] = found.kvs
-            name, slash, _ = pair.key.removeprefix(self._prefix).partition(b"/")
-            self._start = prefix_end(self._prefix + name + slash) if slash else pair.key + b"\0"
-            if is_key_of(self._prefix, pair.key, _ITEM) and pair.key not in self._skipped:
-                return pair
-
-
-class _Taken:
-    """An item that was taken. `worker` is None and `key` is empty if the database was full."""
-
-    def __init__(self, worker: _Worker | None, pair: KeyValue, key: bytes, token: int, is_moved: bool = False) -> None:
-        self.worker: Final = worker
-        self.pair: Final = pair  # The item in the queue.
-        self.key: Final = key  # The worker's key for this item.
-        self.token: Final = token
-        self.is_moved: Final = is_moved  # False: the item is still in the queue.
-        self.lost: Final = AsyncLoss(worker.lost if worker else None)
-
-    def removal(self) -> Txn:
-        """A transaction that removes the item, if it is still held."""
-        txn = Txn()
-        if self.key:
-            txn = txn.when(CreateRevision(self.key) == self.token).then(Delete(self.key))
-        if not self.is_moved:
-            txn = txn.when(ModRevision(self.pair.key) == self.pair.mod_revision).then(Delete(self.pair.key))
-        return txn
-
-
 class AsyncItem:
-    """An item of a queue. At the end of `async with`, it is done; after an exception, it goes to the end of the queue.
+    """An item of a queue. At the end of `async with`, it is done; after an exception, it is tried again later.
 
     `value`, `token` (the fencing token: larger than that of every earlier worker) and `lost` are set on entering.
     """
 
     def __init__(self, queue: AsyncQueue) -> None:
         self.value = b""
+        self.attempt = 0
+        """The number of this attempt, from 1."""
         self.token = 0
         self.lost = AsyncLoss()
         self._queue: Final = queue
-        self._taken: _Taken | None = None
+        self._taken: TakenItem | None = None
+        self._transaction: AsyncTransaction | None = None  # The item is done if this transaction commits.
 
     async def __aenter__(self) -> Self:
         await self.wait()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:
-            if kind is None and self._taken is not None:
-                await self.done()
+            if error is None and self._is_held():
+                if self._transaction is None:
+                    await self.done()
+                elif self._transaction._open:
+                    raise ValueError("the transaction of `done` must end before the item's block: begin it inside")
+                else:
+                    error = RuntimeError("the transaction of `done` has not committed")
+        except Exception as raised:
+            error = raised
+            raise
         finally:
-            if self._taken is not None:
-                await self.give_back()
+            if self._is_held():  # A cancellation is not the item's fault.
+                await self._give_back(error_text(error) if isinstance(error, Exception) else "")
 
     async def wait(self, timeout: float | None = None) -> None:
         """Wait for the item. Raises TimeoutError after `timeout` seconds; None: that of the queue."""
-        if self._taken is not None:
+        if self._is_held():
             raise NotOwner("this item was already taken: call `take` for the next one")
         async with time_limit(self._queue._timeout if timeout is None else timeout, self._queue.name):
             self._taken = taken = await self._queue._take()
-        self.value, self.token = taken.pair.value, taken.token
+        self.value, self.token, self.attempt = taken.pair.value, taken.token, failures_of(taken.pair.key) + 1
         self.lost = taken.lost
 
-    async def done(self, *operations: Operation) -> None:
+    async def done(self, *operations: Operation, transaction: AsyncTransaction | Transaction | None = None) -> None:
         """Remove the item, and execute these operations in the same transaction.
+
+        `transaction`: remove it when this transaction commits. After a Conflict, the item is still held. If this call
+        fails, the item returns to the queue.
 
         Raises Lost if the item has returned to the queue: then nothing was executed. Raises OutcomeUnknown if the
         connection was lost, and then the item. After any other error, the item is still held.
         """
         taken = self._held()
+        if not all(isinstance(each, Operation) for each in operations) or (operations and transaction is not None):
+            raise TypeError("done() takes either operations, such as Put(…), or a transaction: done(transaction=t)")
+        if transaction is not None:
+            await self._done_in(own_transaction(self._queue._client, transaction), taken)
+            return
         worker = taken.worker
         txn = taken.removal().then(*operations)
         result, doubtful = await commit(self._queue._client, txn.otherwise(Get(worker.key)) if worker else txn)
@@ -262,183 +323,50 @@ class AsyncItem:
                 f"an item of {self._queue.name!r} has returned to the queue, or another worker has it, and nothing was "
                 "done"
             )
-        alive = _range(result.responses[0]).kvs if taken.is_moved else ()
+        alive = _range(result, 0).kvs if taken.is_moved else ()
         if not (worker and alive and alive[0].create_revision == worker.token):
             raise Interrupted(f"an item of {self._queue.name!r} is done, or has returned to the queue")
         # Other programs don't touch the items of a living worker, so an earlier attempt was executed.
 
-    async def give_back(self) -> None:
-        """Put the item at the end of the queue. If the members can't be reached, this happens later."""
-        taken = self._held()
-        self._end("it was given back")
-        if taken.worker is not None:
-            returning = taken.worker.return_item(taken, as_bytes(self._queue.item(b"").key))
-            await asyncio.wait([self._queue._client._calls.in_background(returning)], timeout=REVOKE_TIMEOUT)
+    async def _done_in(self, transaction: AsyncTransaction, taken: TakenItem) -> None:
+        if transaction is self._transaction:
+            return
+        try:
+            if not await taken.remove_in(transaction):
+                raise NotOwner(f"an item of {self._queue.name!r} is lost, or was taken after the transaction began")
+        except OstrakaError as error:  # If the caller catches it, the end of the block must not finish the item.
+            await self._give_back(error_text(error))
+            raise
+        self._transaction = transaction
 
-    def _held(self) -> _Taken:
-        if self._taken is None:
+    async def give_back(self) -> None:
+        """Put the item at the end of the queue, without counting a failure. In an outage, this happens later."""
+        await self._give_back()
+
+    async def _give_back(self, error: str = "") -> None:
+        queue, taken = self._queue, self._held()
+        self._end("it was given back")
+        failures = failures_of(taken.pair.key) + bool(error)
+        delay = backoff(queue._retry_delay, failures, MAX_RETRY_DELAY) if error else 0.0
+        place, in_background = queue._keys.new(delay, failures), queue._client._calls.in_background
+        if delay and not taken.is_moved:
+            queue._unclaimed[taken.pair.key] = taken
+            in_background(queue._return_later(taken, delay))
+        elif taken.worker is not None:
+            await asyncio.wait([in_background(taken.worker.return_item(taken, place, error))], timeout=REVOKE_TIMEOUT)
+
+    def _is_held(self) -> bool:
+        if self._transaction is not None and self._transaction.revision:
+            self._end("it is done")
+        return self._taken is not None
+
+    def _held(self) -> TakenItem:
+        if not self._is_held() or self._taken is None:
             raise NotOwner("this item is not held: it was not taken yet, or is already done or given back")
         return self._taken
 
     def _end(self, reason: str) -> None:
         if self._taken is not None:
             self._queue._unclaimed.pop(self._taken.pair.key, None)
-        self._taken = None
+        self._taken = self._transaction = None
         self.lost.set(reason)
-
-
-class _Worker(AsyncQueuedKey):
-    """A worker's key among those of all workers of a queue. The oldest worker returns the items of dead ones."""
-
-    def __init__(self, client: AsyncClient, queue: bytes, ttl: int, skipped: Container[bytes]) -> None:
-        """`skipped`: the keys of items that it must not take."""
-        own = b"__" + queue  # Go's workers take every key that begins with the queue's name.
-        super().__init__(client._calls, own + b"/workers", ttl, None)
-        self._queue: Final = queue
-        self._skipped: Final = skipped
-        self._items: Final = queue + b"/"
-        self._claims: Final = own + b"/claims/"
-        self._searched_at = 0  # The revision at which the last search for an item has begun.
-        self._taken: Final = own + b"/taken/"
-        self._waiting: Final = own + b"/waiting"
-        self._returning: asyncio.Task[None] | None = None
-        self._taking: Final = asyncio.Lock()  # Held while one caller takes an item: see `_take`.
-
-    async def start(self) -> None:
-        await self._acquire()
-        self._returning = self._calls.in_background(self._return_items())
-
-    async def stop(self) -> None:
-        if self._returning is not None:
-            self._returning.cancel()
-            await asyncio.wait([self._returning])
-        await self._release()
-
-    async def _await_turn(self) -> int:
-        """All workers may take items at once."""
-        return self.token
-
-    async def take(self) -> _Taken:
-        """Wait for the next item. Raises Lost if the lease is lost."""
-        taken = await self._take_first()
-        if taken is not None:
-            return taken
-        async with AsyncLock(self._calls, self._waiting, self._ttl, self._own_lease):
-            while True:
-                taken = await self._take_first()
-                if taken is not None:
-                    return taken
-                if self.lost.is_set():
-                    raise NotOwner(f"this worker is lost: {self.lost.reason}")
-                added = wait_for_event(self._calls, self._searched_at, prefix=self._items, puts=True)
-                returned = wait_for_event(self._calls, self._searched_at, prefix=self._claims)
-                await wait_for_any(added, returned, self.lost.wait())
-
-    @property
-    def _own_lease(self) -> AsyncLease:
-        if self._lease is None:
-            raise NotOwner("the queue is closed")
-        return self._lease
-
-    async def _take_first(self) -> _Taken | None:
-        """Take the first item. None: the queue is empty."""
-        taking = asyncio.ensure_future(self._take_in_turn())
-        try:
-            return await asyncio.shield(taking)
-        except asyncio.CancelledError:
-            self._calls.in_background(self._undo(taking))
-            raise
-
-    async def _take_in_turn(self) -> _Taken | None:
-        async with self._taking:
-            search = _Search(self._read, self._queue, self._skipped)
-            while (pair := await search.next()) is not None:
-                key = self._taken + b"%x/" % self._own_lease.id + pair.key.removeprefix(self._items)
-                try:
-                    taken = await self._take(pair, key, is_moved=True)
-                except TooLarge:
-                    taken = await self._take(pair, _claim_of(self._queue, pair), is_moved=False)
-                if taken is not None:
-                    return taken
-            self._searched_at = search.revision
-        return None
-
-    async def _take(self, pair: KeyValue, key: bytes, is_moved: bool) -> _Taken | None:
-        """Move or claim this item, with this key. None: another worker has it. Raises Lost if the lease is lost."""
-        mark = secrets.token_hex(8).encode()  # Distinguishes this claim from an earlier one of this worker.
-        txn = Txn().when(
-            CreateRevision(self.key) == self.token,
-            ModRevision(pair.key) == pair.mod_revision,
-            CreateRevision(_claim_of(self._queue, pair)) == 0,
-        )
-        put = Put(key, pair.value) if is_moved else Put(key, mark, self._own_lease.id)
-        try:
-            txn = txn.then(Delete(pair.key), put) if is_moved else txn.then(put)
-            done = await self._commit(txn.otherwise(Get(key), Get(self.key)))
-        except NoSpace:  # etcd executes the write that exceeds its quota, and an earlier attempt may have had space.
-            own = (await self._read(Get(key))).kvs
-            if not own:
-                raise
-        else:
-            if done.succeeded:
-                return _Taken(self, pair, key, done.revision, is_moved)
-            own, worker = (_range(each).kvs for each in done.responses)
-            if not worker:
-                self.lost.set("its key was deleted by another client")
-                raise NotOwner(f"this worker is lost: {self.lost.reason}")
-        if own and own[0].value == put.value:  # An earlier attempt of this call has done it: no two calls overlap.
-            return _Taken(self, pair, key, own[0].create_revision, is_moved)
-        return None
-
-    async def _undo(self, taking: asyncio.Task[_Taken | None]) -> None:
-        """Return an item whose caller was cancelled to its place."""
-        with contextlib.suppress(OstrakaError):
-            taken = await taking
-            if taken is not None:
-                await self.return_item(taken, taken.pair.key)
-
-    async def _return_items(self) -> None:
-        """Return the items of dead workers, when this worker is the oldest one."""
-        while not self.lost.is_set():
-            try:
-                await super()._await_turn()
-                workers = await self._read(Get(prefix=self.prefix, keys_only=True))
-                alive = {pair.key.removeprefix(self.prefix) for pair in workers.kvs}
-                for pair in (await self._read(Get(prefix=self._taken, keys_only=True))).kvs:
-                    worker, _, item = pair.key.removeprefix(self._taken).partition(b"/")
-                    if worker not in alive and LEASE_ID.fullmatch(worker):  # Other keys belong to other queues.
-                        unchanged = CreateRevision(pair.key) == pair.create_revision
-                        txn = Txn().when(unchanged, Version(self.prefix + worker) == 0)
-                        for found in (await self._read(Get(pair.key))).kvs:
-                            await self._commit(txn.then(Delete(pair.key), Put(self._items + item, found.value)))
-                died = wait_for_event(self._calls, workers.revision, prefix=self.prefix)
-                await wait_for_any(died, self.lost.wait())
-            except OstrakaError as error:
-                await asyncio.sleep(FULL_PAUSE if isinstance(error, NoSpace) else RETRY_PAUSE)
-
-    async def return_item(self, taken: _Taken, place: bytes) -> None:
-        """Move an item of this worker to a key in the queue.
-
-        If this fails until the worker's lease is lost, another worker returns the item.
-        """
-        txn = taken.removal().then(Put(place, taken.pair.value))
-        if not taken.is_moved:  # It keeps its place.
-            txn = Txn().when(CreateRevision(taken.key) == taken.token).then(Delete(taken.key))
-        while True:
-            try:
-                await self._commit(txn)
-                return
-            except OstrakaError:
-                if self.lost.is_set():
-                    return
-            await asyncio.sleep(FULL_PAUSE)
-
-
-def _claim_of(queue: bytes, pair: KeyValue) -> bytes:
-    """The key that exists while a worker has an item that is too large to move."""
-    return b"__" + queue + b"/claims" + pair.key.removeprefix(queue)
-
-
-def _range(response: object) -> RangeResult:
-    assert isinstance(response, RangeResult), "the server answers each operation with its own kind"
-    return response

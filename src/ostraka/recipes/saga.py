@@ -12,99 +12,78 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
+import itertools
 import secrets
 from collections.abc import Callable
-from typing import Any, Final, get_type_hints
+from functools import partial
+from typing import Any, Final, Generic
 
 import msgspec
+from msgspec.structs import replace
 
-from ostraka.client import AsyncClient, AsyncLock, CreateRevision, Delete, ModRevision, Put, Value
+from ostraka.client import (
+    AsyncClient,
+    AsyncElection,
+    AsyncLock,
+    AsyncTransaction,
+    Client,
+    CreateRevision,
+    Delete,
+    Get,
+    ModRevision,
+    Put,
+    Transaction,
+    Value,
+)
 from ostraka.client.outcomes import after_effect, is_temporary
-from ostraka.errors import ConfigurationError, Interrupted, NoSpace, OstrakaError, OutcomeUnknown, Undone
-from ostraka.model.shapes import Shape
-from ostraka.model.tagged import decode_tagged, encode_tagged
-from ostraka.recipes.base import RETRY_PAUSE
+from ostraka.errors import (
+    ConfigurationError,
+    Interrupted,
+    NoSpace,
+    NotOwner,
+    NotSupported,
+    OstrakaError,
+    OutcomeUnknown,
+    TooLarge,
+    Undone,
+)
+from ostraka.recipes.base import (
+    MAX_FAILURE_BYTES,
+    RETRY_PAUSE,
+    backoff,
+    error_text,
+    seconds_until,
+    through_outages,
+    time_after,
+)
+from ostraka.recipes.clients import for_both_clients, own_transaction, unwrapped
+from ostraka.recipes.saga_records import (
+    DATA,
+    DONE,
+    RECORDS,
+    RUNNING,
+    SLEEPING,
+    STATES,
+    UNDOING,
+    UNDONE,
+    Progress,
+    RecordValues,
+    RunStatus,
+    decode,
+    is_finished,
+    status_of,
+)
+from ostraka.recipes.saga_steps import Action, Data, Impossible, Step, StepDefinition, call, is_async, takes_transaction
+from ostraka.recipes.saga_worker import SagaWorker
 
 FIRST_RETRY_PAUSE: Final = 0.1  # Seconds before a failed step is repeated. The pause doubles for each further attempt.
 MAX_RETRY_PAUSE: Final = 10.0  # Maximum seconds before an attempt.
-MAX_FAILURE_BYTES: Final = 1000  # Maximum length of the reason in a record. JSON's escapes may double it.
+FAILURE_ROOM: Final = 2 * MAX_FAILURE_BYTES + 100  # Bytes by which a record must be able to grow, for a failure.
 
-_DATA: Final = ""  # The name of the saga's data among the results. No step has it.
-
-RUNNING, UNDOING, DONE, UNDONE = "running", "undoing", "done", "undone"
+__all__ = ["Action", "Impossible", "Progress", "RunStatus", "Saga", "Step", "StepDefinition"]
 
 
-class Impossible(Exception):
-    """A step can never succeed, and none of its attempts has had an effect. Steps raise this error.
-
-    The step is neither repeated nor undone. The steps before it are undone.
-    """
-
-
-class Step:
-    """One execution of a step, or of its undoing."""
-
-    def __init__(self, request_id: str, data: Any, results: dict[str, Any], result: Any, token: int) -> None:
-        self.id: Final = request_id
-        """The request id, the same in each repetition. Other systems need it to execute the request only once."""
-        self.data: Final = data
-        """The saga's data, as given to `run`."""
-        self.results: Final = results
-        """The results of the completed steps, by their names."""
-        self.result: Final = result
-        """The result of a step that is undone. None: the step has failed, and may have been executed in part."""
-        self.token: Final = token
-        """The fencing token, which increases when another process continues the saga. Systems can refuse lower ones."""
-        self._writes: Final[list[Put | Delete]] = []
-
-    def put(self, key: str | bytes, value: str | bytes) -> None:
-        """Set a key when this step is completed. This happens exactly once, together with the saga's progress."""
-        self._writes.append(Put(key, value))
-
-    def delete(self, key: str | bytes) -> None:
-        """Delete a key when this step is completed: see `put`."""
-        self._writes.append(Delete(key))
-
-
-Action = Callable[[Step], Any]
-"""A coroutine function, or an ordinary function, which runs in a thread."""
-
-
-class StepDefinition:
-    """A step of a saga, made by `Saga.step`."""
-
-    def __init__(self, do: Action) -> None:
-        self.name: Final[str] = getattr(do, "__name__", "")
-        self.do: Final = _checked(do)
-        self.compensation: Action | None = None
-
-    def undo(self, compensation: Action) -> Action:
-        """Register the function that undoes this step. It must also work if the step has done nothing."""
-        self.compensation = _checked(compensation)
-        return compensation
-
-    @property
-    def result_type(self) -> Any:
-        """The annotation of the result."""
-        with contextlib.suppress(NameError, TypeError):  # For example, it is imported only for type checkers.
-            return get_type_hints(self.do, include_extras=True).get("return", Any)
-        return Any
-
-
-class Progress(msgspec.Struct):
-    """The record of a saga in the database, in JSON."""
-
-    state: str = RUNNING
-    data: Any = None
-    results: dict[str, Any] = {}  # The steps that are completed and not undone, in their order.
-    failure: str = ""  # The reason why the saga is undone.
-    change: str = ""  # A random id of the last change. It shows if a change with an unknown outcome was executed.
-    following: str = ""  # The step that may have begun. Empty: none, or an older client has written the record.
-    tagged: dict[str, bytes] = {}  # The data and results that JSON would change, with their types: see `model.tagged`.
-
-
-class Saga:
+class Saga(Generic[Data]):
     """A saga with its steps. Runs of it have ids, and any process with the same steps can continue each of them.
 
     trip = Saga("trip")
@@ -118,9 +97,11 @@ class Saga:
         await airline.cancel(request_id=step.id)
 
     results = await trip.run(client, "trip-17", {"flight": "LH 400"})
+
+    With a `Client` for threads, call the same methods without `await`.
     """
 
-    def __init__(self, name: str, *, attempts: int = 5, ttl: int = 10, data_type: Any = Any) -> None:
+    def __init__(self, name: str, *, attempts: int = 5, ttl: int = 10, data_type: type[Data] | None = None) -> None:
         """`attempts`: maximum number of attempts of a step, before the saga is undone.
 
         `ttl`: seconds after the death of a process until another one can continue its runs.
@@ -131,45 +112,136 @@ class Saga:
         self.name: Final = name
         self._attempts: Final = attempts
         self._ttl: Final = ttl
-        self._data_type: Final = data_type
+        self._data_type: Final = Any if data_type is None else data_type
+        self._records: Final = f"{RECORDS}{name}/"
         self._steps: Final[dict[str, StepDefinition]] = {}
 
-    def step(self, do: Action) -> StepDefinition:
-        """Add a step, which is executed after those before it. It returns a value that JSON can represent, or None."""
-        definition = StepDefinition(do)
+    def step(self, do: Action[Data]) -> StepDefinition[Data]:
+        """Add a step, which is executed after those before it. It returns a value that JSON can represent, or None.
+
+        A function with a second parameter gets a transaction, which commits together with the saga's progress.
+        """
+        definition: StepDefinition[Data] = StepDefinition(do)
         if not definition.name or definition.name in self._steps:
             raise ValueError(f"each step of the saga {self.name} needs a function with a name of its own")
         self._steps[definition.name] = definition
         return definition
 
-    async def run(self, client: AsyncClient, run_id: str, data: Any = None) -> dict[str, Any]:
+    @for_both_clients
+    async def run(self, client: AsyncClient | Client, run_id: str, data: Any = None) -> dict[str, Any]:
         """Run the saga to its end, and return the results of its steps by name.
 
         If the id was used before, the same run continues, and `data` has no effect. So this call can be repeated.
         Raises Undone if a step has failed and all others were undone. If undoing fails `attempts` times, raises its
-        error; `resume` tries again. Raises OutcomeUnknown, such as `Interrupted`, if the run has begun and can't go on
+        error; a worker tries again. Raises OutcomeUnknown, such as `Interrupted`, if the run has begun and can't go on
         in this process. Raises ConfigurationError, and executes nothing, if the record does not fit the steps.
         """
-        return await self._run(client, run_id, data)
-
-    async def _run(self, client: AsyncClient, run_id: str, data: Any = None, begins: bool = True) -> dict[str, Any]:
-        """Run the saga as `run` does. `begins`: begin a run that has no record; otherwise, do nothing for it."""
-        async with client.lock(f"saga-locks/{self.name}/{run_id}", ttl=self._ttl) as lock:
-            run = _Run(self, client, lock, f"sagas/{self.name}/{run_id}")
+        self._require_usable(client)
+        run = _Run(self, client, run_id)
+        async with run.lock:
             if not await run.load():
-                if not begins:
-                    return {}
-                await run.begin(data)
-            self._require_fitting(run)
-            with after_effect(f"the saga {self.name} {run_id} is not finished: run it again, or resume it"):
-                while run.progress.state == RUNNING:
-                    await self._go_on(run)
-                while run.progress.state == UNDOING:
-                    await self._go_back(run)
-        progress = run.progress
-        if progress.state == UNDONE:
-            raise Undone(f"the saga {self.name} {run_id} was undone: {progress.failure}")
-        return run.results()
+                await run.save(run.values.first(data))
+            await self._advance(run)
+        while run.progress.state in (RUNNING, UNDOING):
+            with after_effect(f"{run.key} is not finished: run it again, or resume it"):
+                await asyncio.sleep(seconds_until(run.progress.wake_at))
+                async with run.lock:
+                    if not await run.load():
+                        raise Interrupted(f"another process has finished and forgotten {run.key}")
+                    await self._advance(run)
+        if run.progress.state == UNDONE:
+            raise Undone(f"the saga {self.name} {run_id} was undone: {run.progress.failure}")
+        return run.values.results(run.progress)
+
+    @for_both_clients
+    async def start(
+        self,
+        client: AsyncClient | Client,
+        run_id: str,
+        data: Any = None,
+        *,
+        transaction: AsyncTransaction | Transaction | None = None,
+    ) -> None:
+        """Save a new run for the workers, and don't wait for it. If the id was used before, nothing happens.
+
+        `transaction`: save it when this transaction commits.
+        """
+        run = _Run(self, client, run_id)
+        record = run.encode(run.values.first(data))
+        if transaction is None:
+            txn = run.client.txn().when(ModRevision(run.key) == 0).then(Put(run.key, record))
+            await txn.otherwise(Get(run.key, run.padded_end, keys_only=True)).commit()
+        else:
+            await run.put_in(own_transaction(run.client, transaction), record)
+
+    @for_both_clients
+    async def work(self, client: AsyncClient | Client, *, concurrency: int = 16) -> None:
+        """Execute the runs that were started, that wake up, or whose process has died, until the client is closed.
+
+        Any number of processes may call it. `concurrency`: maximum runs at a time in this one. Errors of runs and
+        outages are logged. It raises only lasting errors, such as PermissionDenied.
+        """
+        self._require_usable(client)
+        if concurrency < 1:
+            raise ValueError(f"concurrency must be 1 or more, not {concurrency!r}")
+        inner, resume = unwrapped(client), partial(self._resume, client)
+        await through_outages(inner._calls, lambda: SagaWorker(inner, self._records, resume, concurrency).work())
+
+    @for_both_clients
+    async def runs(self, client: AsyncClient | Client, state: str = "") -> list[RunStatus]:
+        """The runs of this saga in the order of their ids, with their states and last errors. `state`: only these."""
+        if state and state not in STATES:
+            raise ValueError(f"the state of a run is one of {', '.join(STATES)}, not {state!r}")
+        found = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
+        return [each async for each in found if state in ("", each.state)]
+
+    @for_both_clients
+    async def resume(self, client: AsyncClient | Client) -> list[str]:
+        """Do the present `work` once, one run after the other, and return the ids of these runs.
+
+        Raises an ExceptionGroup with the errors of runs that could not be finished.
+        """
+        self._require_usable(client)
+        continued, errors = [], []
+        # All are read first: steps take so long that the revision of the scan could be compacted.
+        found = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
+        for run_id in [each.id async for each in found if each.state not in (DONE, UNDONE, SLEEPING)]:
+            try:
+                if await self._resume(client, run_id):
+                    continued.append(run_id)
+            except Exception as error:  # noqa: BLE001 - the steps are the user's.
+                errors.append(error)
+        if errors:
+            raise ExceptionGroup(f"{len(errors)} runs of the saga {self.name} are not finished", errors)
+        return continued
+
+    @for_both_clients
+    async def forget(self, client: AsyncClient | Client, run_id: str) -> None:
+        """Delete the record of a finished run. After that, its id begins a new run."""
+        client, key = unwrapped(client), f"{self._records}{run_id}"
+        found = await client.get(key)
+        if found is None:
+            return
+        if not is_finished(found.value):
+            raise ValueError(f"the saga {self.name} {run_id} is not finished: run or resume it first")
+        await client.txn().when(ModRevision(key) == found.mod_revision).then(Delete(key)).commit()
+
+    async def _resume(self, client: AsyncClient | Client, run_id: str) -> bool:
+        """Continue a run. Returns False if another process has it."""
+        run = _Run(self, client, run_id, _LockOrNothing)
+        try:
+            async with run.lock:
+                if await run.load():  # Another process may have finished and forgotten it.
+                    await self._advance(run)
+        except _Busy:
+            return False
+        return True
+
+    def _require_usable(self, client: AsyncClient | Client) -> None:
+        for each in self._steps.values() if isinstance(client, AsyncClient) else ():
+            for act in filter(None, (each.do, each.compensation)):
+                if takes_transaction(act) and not is_async(act):
+                    raise TypeError(f"the step {each.name} can't await its transaction: add `async`, or use a Client")
 
     def _require_fitting(self, run: _Run) -> None:
         """Raise ConfigurationError unless this saga begins with the steps that an unfinished run has begun."""
@@ -185,169 +257,181 @@ class Saga:
                 "finish the run with its former steps, and give a changed saga another name"
             )
 
-    async def resume(self, client: AsyncClient) -> list[str]:
-        """Continue all unfinished runs whose process has died, and return their ids.
-
-        Call it at the start of a process and then regularly. Raises an ExceptionGroup with the errors of runs that
-        could not be finished.
-        """
-        prefix, locks = f"sagas/{self.name}/", f"saga-locks/{self.name}/"
-        continued, errors = [], []
-        # All are read first: steps take so long that the revision of the scan could be compacted.
-        for key in [pair.key async for pair in client.scan(prefix=prefix) if not _is_finished(pair.value)]:
-            try:
-                run_id = key.decode().removeprefix(prefix)
-                if await client.election(locks + run_id).leader() is None:  # A lock has the keys of an election.
-                    continued.append(run_id)
-                    # Since the scan, another process may have finished and forgotten this run.
-                    await self._run(client, run_id, begins=False)
-            except Undone:
-                pass
-            except Exception as error:  # noqa: BLE001 - the steps are the user's.
-                errors.append(error)
-        if errors:
-            raise ExceptionGroup(f"{len(errors)} runs of the saga {self.name} are not finished", errors)
-        return continued
-
-    async def forget(self, client: AsyncClient, run_id: str) -> None:
-        """Delete the record of a finished run. After that, its id begins a new run."""
-        key = f"sagas/{self.name}/{run_id}"
-        found = await client.get(key)
-        if found is None:
-            return
-        if not _is_finished(found.value):
-            raise ValueError(f"the saga {self.name} {run_id} is not finished: run or resume it first")
-        await client.txn().when(ModRevision(key) == found.mod_revision).then(Delete(key)).commit()
+    async def _advance(self, run: _Run) -> None:
+        """Execute or undo steps, until the run is finished or sleeps."""
+        self._require_fitting(run)
+        with after_effect(f"{run.key} is not finished: run it again, or resume it"):
+            while run.progress.state in (RUNNING, UNDOING) and not seconds_until(run.progress.wake_at):
+                await (self._go_on if run.progress.state == RUNNING else self._go_back)(run)
 
     async def _go_on(self, run: _Run) -> None:
         """Execute the next step, or begin to undo the saga."""
-        progress = run.progress
-        name = self._following(progress)
+        name = self._following(run.progress)
         if not name:
-            await run.save(msgspec.structs.replace(progress, state=DONE))
+            await run.save(replace(run.progress, state=DONE, wake_at=0))
             return
+        do = self._steps[name].do
         try:
-            step, result = await self._repeat(run, name, self._steps[name].do)
+            await self._repeat(run, name, do)
         except _Failed as failed:
-            await run.fail(name, failed.error)
-            return
-        try:
-            await run.save(run.with_value(run.with_value(progress, _DATA, step.data), name, result), step)
-        except OutcomeUnknown:
-            raise
-        except Exception as error:  # noqa: BLE001 - it would fail again after each execution of the step.
-            await run.fail(name, error, "its result or its writes can't be saved: ")
+            has_no_effect = isinstance(failed.error, Impossible) or takes_transaction(do)
+            results = run.progress.results | ({} if has_no_effect else {name: None})
+            await run.save(replace(run.progress, state=UNDOING, failure=failed.text(name), error="", results=results))
 
     async def _go_back(self, run: _Run) -> None:
         """Undo the last step that is not undone yet."""
-        progress = run.progress
-        if not progress.results:
-            await run.save(msgspec.structs.replace(progress, state=UNDONE))
+        if not run.progress.results:
+            await run.save(replace(run.progress, state=UNDONE, wake_at=0))
             return
-        name = next(reversed(progress.results))
-        step, compensation = None, self._steps[name].compensation
-        if compensation is not None:
-            try:
-                step, _ = await self._repeat(run, name, compensation)
-            except _Failed as failed:
-                raise failed.error from failed.error.__cause__
-        results, tagged = (
-            {key: each[key] for key in each if key != name} for each in (progress.results, progress.tagged)
-        )
-        await run.save(msgspec.structs.replace(progress, results=results, tagged=tagged), step)
+        name = next(reversed(run.progress.results))
+        try:
+            await self._repeat(run, name, self._steps[name].compensation or _nothing)
+        except _Failed as failed:
+            await run.save_error(failed.text(name))
+            raise failed.error from failed.error.__cause__
 
     def _following(self, progress: Progress) -> str:
         """The name of the next step. Empty: there is none."""
         steps = self._steps if progress.state == RUNNING else ()
         return next((name for name in steps if name not in progress.results), "")
 
-    async def _repeat(self, run: _Run, name: str, act: Action) -> tuple[Step, Any]:
-        """Call a function until it succeeds. Raises `_Failed` after the last attempt, and Interrupted."""
-        attempt = 1
-        while True:
+    async def _repeat(self, run: _Run, name: str, act: Callable[..., Any]) -> None:
+        """Call a function until it succeeds, and save that. Raises `_Failed` after the last attempt, Interrupted."""
+        for attempt in itertools.count(1):
             run.require_lock()
-            step = run.new_step(name)
             try:
-                return step, await _call(act, step)
-            except Exception as error:  # noqa: BLE001 - the steps are the user's.
-                if isinstance(error, Impossible) or attempt >= self._attempts:
-                    run.require_lock()
-                    raise _Failed(error) from None
-            await run.lock.lost.wait(min(FIRST_RETRY_PAUSE * 2 ** min(attempt - 1, 64), MAX_RETRY_PAUSE))
-            attempt += 1
+                return await (run.attempt_in_transaction if takes_transaction(act) else run.attempt)(name, act)
+            except _Failed as failed:
+                run.require_lock()
+                if isinstance(failed.error, Impossible) or failed.is_unsaved or attempt >= self._attempts:
+                    raise
+                await run.save_error(failed.text(name))
+            await run.lock.lost.wait(backoff(FIRST_RETRY_PAUSE, attempt, MAX_RETRY_PAUSE))
+
+
+async def _nothing(step: Step) -> None:
+    """Undo a step that has no function for it."""
+
+
+class _Busy(Exception):
+    """Another process holds the lock of a run."""
+
+
+class _LockOrNothing(AsyncLock):
+    """A lock that raises `_Busy` instead of waiting. Otherwise all workers would wait for the same runs."""
+
+    async def acquire(self, timeout: float | None = None) -> None:
+        await self._require_free()  # This saves the writes, unless two workers come at the same time.
+        await super().acquire(timeout)
+
+    async def _await_turn(self) -> int:
+        await self._require_free()
+        return await super()._await_turn()
+
+    async def _require_free(self) -> None:
+        owner = await AsyncElection(self._calls, self.name, self._ttl, None).leader()  # Both have the same keys.
+        if owner is not None and owner.key != self.key:
+            raise _Busy
 
 
 class _Failed(Exception):
-    """The last attempt of a step has raised `error`. A step may raise the same errors as the saga itself."""
+    """An attempt of a step has raised `error`. A step may raise the same errors as the saga itself."""
 
-    def __init__(self, error: Exception) -> None:
+    def __init__(self, error: Exception, is_unsaved: bool = False) -> None:
+        """`is_unsaved`: the step has returned, but can't be saved. This would happen after each attempt."""
         self.error: Final = error
+        self.is_unsaved: Final = is_unsaved
+
+    def text(self, step: str) -> str:
+        return error_text(self.error, f"{step}: " + "its result or its writes can't be saved: " * self.is_unsaved)
 
 
 class _Run:
-    """One run of a saga in this process, which holds its lock."""
+    """One run of a saga in this process. Only the owner of its lock changes its record."""
 
-    def __init__(self, saga: Saga, client: AsyncClient, lock: AsyncLock, key: str) -> None:
-        self.lock: Final = lock
-        self.key: Final = key
+    def __init__(
+        self, saga: Saga, client: AsyncClient | Client, run_id: str, lock: type[AsyncLock] = AsyncLock
+    ) -> None:
+        self.client: Final = unwrapped(client)
+        self.lock: Final = lock(self.client._calls, f"saga-locks/{saga.name}/{run_id}", saga._ttl, None)
+        self.key: Final = f"{saga._records}{run_id}"
+        # Only the server knows its limit. A request that reads from `key` up to here leaves room for later saves.
+        self.padded_end: Final = self.key.encode() + bytes(FAILURE_ROOM + 2 * len(self.lock.name) + 200)
         self.progress = Progress()  # As it is in the database.
+        types = {DATA: saga._data_type} | {name: each.result_type for name, each in saga._steps.items()}
+        home = next((getattr(each.do, "__module__", "") for each in saga._steps.values()), "")
+        self.values: Final = RecordValues(self.key, types, home)
         self._saga: Final = saga
-        self._client: Final = client
+        self._thread: Final = client._thread if isinstance(client, Client) else None
         self._revision = 0  # The revision of the record; 0: there is none yet.
-        self._types: Final = {_DATA: saga._data_type} | {name: each.result_type for name, each in saga._steps.items()}
-        self._home: Final[str] = next((getattr(each.do, "__module__", "") for each in saga._steps.values()), "")
 
     async def load(self) -> bool:
         """Read the record. Returns False if there is none."""
-        found = await self._client.get(self.key)
+        found = await self.client.get(self.key)
         if found is not None:
-            self._revision, self.progress = found.mod_revision, _decode(found.value)
+            self._revision, self.progress = found.mod_revision, decode(found.value)
         return found is not None
 
-    async def begin(self, data: Any) -> None:
-        """Write the first record. Raises TypeError or ValueError if the data can't be saved."""
-        if self._types[_DATA] is not Any:
-            data = msgspec.json.decode(msgspec.json.encode(data), type=self._types[_DATA])
-        await self.save(self.with_value(self.progress, _DATA, data))
+    # Steps.
 
-    # Data and results. Steps get them only from the record, so a first run sees the same as a resumed one.
+    async def attempt(self, name: str, act: Callable[..., Any]) -> None:
+        """Call a step's function, and save the progress. Raises `_Failed`, OutcomeUnknown."""
+        step = self.new_step(name)
+        try:
+            result = await call(act, step)
+        except Exception as error:  # noqa: BLE001 - the steps are the user's.
+            raise _Failed(error) from None
+        try:
+            await self.save(self.after(name, step, result), step)
+        except OutcomeUnknown:
+            raise
+        except Exception as error:  # noqa: BLE001 - the results are the user's.
+            raise _Failed(error, is_unsaved=True) from None
 
-    def with_value(self, progress: Progress, name: str, value: Any) -> Progress:
-        """A record with this result or data. Raises TypeError or ValueError if JSON can't represent it."""
-        shape = Shape(value)
-        plain = msgspec.json.decode(msgspec.json.encode(value))
-        tagged = {key: each for key, each in progress.tagged.items() if key != name}
-        if not shape.is_restored(value, self._typed(name, plain)):
-            with contextlib.suppress(TypeError):  # Its class can't be named. Then all steps get the value of JSON.
-                tagged[name] = encode_tagged(value, self._home)
-        changed = {"data": plain} if name == _DATA else {"results": progress.results | {name: plain}}
-        return msgspec.structs.replace(progress, tagged=tagged, **changed)
+    async def attempt_in_transaction(self, name: str, act: Callable[..., Any]) -> None:
+        """As `attempt`, but the function's transaction saves the progress."""
+        may_commit = False
 
-    def results(self) -> dict[str, Any]:
-        return {name: self._value(name) for name in self.progress.results}
+        @self.client.transactional
+        async def execute(transaction: AsyncTransaction) -> tuple[AsyncTransaction, bytes]:
+            nonlocal may_commit
+            may_commit = False
+            await transaction.require(self.lock)
+            step, thread = self.new_step(name), None if is_async(act) else self._thread
+            result = await call(act, step, transaction if thread is None else Transaction(transaction, thread))
+            for each in step._writes:
+                await (transaction.put(each.key, each.value) if isinstance(each, Put) else transaction.delete(each.key))
+            record = self.encode(self.after(name, step, result))
+            if not await self.put_in(transaction, record):
+                raise NotOwner(f"another process has changed {self.key}")
+            may_commit = True
+            return transaction, record
+
+        self.new_step(name)  # A record that this program can't read is no failure of the step.
+        try:
+            committed, record = await execute()
+        except Exception as error:
+            if may_commit and isinstance(error, OutcomeUnknown):
+                raise  # The commit needs this lock. So the lock's next owner finds the outcome in the record.
+            if may_commit and isinstance(error, NotSupported):
+                raise  # An upgrade of the members can end this, so it is no reason to undo the saga.
+            raise _Failed(error) from None
+        self._revision, self.progress = committed.revision, decode(record)
 
     def new_step(self, name: str) -> Step:
-        results = self.results()
+        results = self.values.results(self.progress)
         result = results.pop(name, None)
-        return Step(f"{self.key}/{name}", self._value(_DATA), results, result, self.lock.token)
+        return Step(f"{self.key}/{name}", self.values.value(self.progress, DATA), results, result, self.lock.token)
 
-    def _value(self, name: str) -> Any:
-        """A new copy of a result or of the data. Raises ConfigurationError."""
-        progress = self.progress
-        if name not in progress.tagged:
-            return self._typed(name, progress.data if name == _DATA else progress.results[name])
-        try:
-            return decode_tagged(progress.tagged[name], self._home)
-        except TypeError as error:
-            raise ConfigurationError(f"{self.key} can't be read: {error}") from None
-
-    def _typed(self, name: str, plain: Any) -> Any:
-        """A copy of a value of JSON, with its declared type if it fits that. The result of a failed step does not."""
-        encoded = msgspec.json.encode(plain)
-        try:
-            return msgspec.json.decode(encoded, type=self._types.get(name, Any))
-        except (TypeError, msgspec.ValidationError):
-            return msgspec.json.decode(encoded)
+    def after(self, name: str, step: Step, result: Any) -> Progress:
+        """The record after a step, or after its undoing. Raises TypeError or ValueError if it can't be saved."""
+        progress = replace(self.progress, error="", wake_at=time_after(step._sleep) if step._sleep else 0)
+        if progress.state == RUNNING:
+            return self.values.with_value(self.values.with_value(progress, DATA, step.data), name, result)
+        results, tagged = (
+            {key: each[key] for key in each if key != name} for each in (progress.results, progress.tagged)
+        )
+        return replace(progress, results=results, tagged=tagged)
 
     # The record.
 
@@ -355,35 +439,44 @@ class _Run:
         if self.lock.lost.is_set():
             raise Interrupted(f"another process continues {self.key}, since the lock is lost: {self.lock.lost.reason}")
 
-    async def fail(self, name: str, error: Exception, prefix: str = "") -> None:
-        """Begin to undo the saga, because this step has failed."""
-        text = f"{name}: {prefix}{type(error).__name__}: {error}"[:MAX_FAILURE_BYTES]
-        text = "".join(each if each.isprintable() else " " for each in text)
-        failure = text.encode()[:MAX_FAILURE_BYTES].decode(errors="ignore")
-        results = self.progress.results | ({} if isinstance(error, Impossible) else {name: None})
-        await self.save(msgspec.structs.replace(self.progress, state=UNDOING, failure=failure, results=results))
+    def encode(self, progress: Progress) -> bytes:
+        change, following = secrets.token_hex(8), self._saga._following(progress)
+        return msgspec.json.encode(replace(progress, change=change, following=following))
+
+    async def put_in(self, transaction: AsyncTransaction, record: bytes) -> bool:
+        """Write the record in a transaction. Returns False if another process has written it."""
+        end = self.padded_end if self.progress.state == RUNNING else None
+        found = (await transaction.range(self.key, end, keys_only=True)).kvs
+        is_unchanged = next((each.mod_revision for each in found if each.key == self.key.encode()), 0) == self._revision
+        if is_unchanged:
+            await transaction.put(self.key, record)
+        return is_unchanged
+
+    async def save_error(self, error: str) -> None:
+        """Save the error of an attempt, if the record has room for it. In an outage, this waits for the cluster."""
+        with contextlib.suppress(TooLarge):
+            await self.save(replace(self.progress, error=error))
 
     async def save(self, progress: Progress, step: Step | None = None) -> None:
         """Write the record and the step's writes in one transaction, if this process still holds the lock.
 
         Raises Interrupted if the lock is lost: then another process continues the saga.
         """
-        change, following = secrets.token_hex(8), self._saga._following(progress)
-        value = msgspec.json.encode(msgspec.structs.replace(progress, change=change, following=following))
-        txn = self._client.txn().when(
+        value = self.encode(progress)
+        txn = self.client.txn().when(
             CreateRevision(self.lock.key) == self.lock.token, ModRevision(self.key) == self._revision
         )
         if progress.state == RUNNING:  # Only the server knows its limit. This leaves room in it for a failure's record.
-            txn = txn.when(Value(self.lock.key) != bytes(2 * MAX_FAILURE_BYTES + 100))
+            txn = txn.when(Value(self.lock.key) != bytes(FAILURE_ROOM))
         txn = txn.then(Put(self.key, value), *(step._writes if step else ()))
         unknown: OutcomeUnknown | None = None
         while True:  # The repetition is safe, since it compares the record's revision.
             try:
                 done = await txn.commit()
-                found = None if done.succeeded or unknown is None else await self._client.get(self.key)
+                found = None if done.succeeded or unknown is None else await self.client.get(self.key)
                 break
             except OstrakaError as error:
-                if not is_temporary(error) or self._client._calls.endpoints.closed:
+                if not is_temporary(error) or self.client._calls.endpoints.closed:
                     raise error if unknown is None or isinstance(error, NoSpace) else unknown from None
                 unknown = error if isinstance(error, OutcomeUnknown) else unknown
             self.require_lock()
@@ -395,33 +488,4 @@ class _Run:
         else:
             written = "this step may have been written" if unknown else "nothing of this step was written"
             raise Interrupted(f"another process continues {self.key}: {written}")
-        self.progress = _decode(value)
-
-
-def _checked(act: Action) -> Action:
-    if inspect.isgeneratorfunction(act) or inspect.isasyncgenfunction(act):
-        raise TypeError(f"{act.__name__} would never be executed, because it has `yield`: return the result")
-    return act
-
-
-async def _call(act: Action, step: Step) -> Any:
-    """Call a step's function. An ordinary one runs in a thread, because the event loop must renew the lock."""
-    is_async = inspect.iscoroutinefunction(act) or inspect.iscoroutinefunction(inspect.unwrap(act))
-    result = act(step) if is_async else await asyncio.to_thread(_in_thread, act, step)
-    return await result if inspect.isawaitable(result) else result
-
-
-def _in_thread(act: Action, step: Step) -> Any:
-    try:
-        return act(step)
-    except StopIteration as error:  # A future can't hold this exception, and would never end.
-        raise RuntimeError("the step has raised StopIteration") from error
-
-
-def _is_finished(record: bytes) -> bool:
-    with contextlib.suppress(msgspec.DecodeError):
-        return _decode(record).state in (DONE, UNDONE)
-    return False
-
-
-_decode: Final[Callable[[bytes], Progress]] = msgspec.json.Decoder(Progress).decode
+        self.progress = decode(value)

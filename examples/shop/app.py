@@ -1,0 +1,164 @@
+"""A shop that keeps its data and its background work in Ostraka. Run any number of replicas: see README.md."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from typing import Literal
+from uuid import UUID, uuid4
+
+from fastapi import FastAPI, Request
+from fastapi.responses import JSONResponse
+from pydantic import NonNegativeInt, PositiveInt
+
+from ostraka.client import AsyncClient, AsyncLeadership, AsyncTransaction
+from ostraka.errors import AlreadyExists, OstrakaError, Undone
+from ostraka.recipes import AsyncElection, AsyncQueue, Impossible, Saga, Step
+
+TTL = 3  # Seconds after the death of a replica until the others continue its work.
+CARD_LIMIT = 10_000  # Cents. The bank declines larger payments.
+
+
+@dataclass
+class Product:
+    name: str
+    cents: PositiveInt
+    stock: NonNegativeInt
+
+
+@dataclass
+class Purchase:
+    id: UUID  # The caller chooses it, so that it can repeat its request.
+    customer: str
+    product: str
+    quantity: PositiveInt
+
+
+@dataclass
+class Order(Purchase):
+    cents: int
+    state: Literal["reserved", "paid", "cancelled"] = "reserved"
+
+
+@dataclass
+class Payment:
+    request: str
+    order: UUID
+    cents: int
+
+
+@dataclass
+class Mail:
+    id: UUID
+    order: UUID
+    text: str
+
+
+client = AsyncClient()  # It reads OSTRAKA_ENDPOINTS.
+products = client.collection("products", Product, key="name")
+orders = client.collection("orders", Order, key="id", indexes=["customer"])
+payments = client.collection("payments", Payment, key="request")  # It plays the bank, outside of our transactions.
+outbox = client.collection("outbox", Mail, key="id")
+mails = AsyncQueue(client, "mails", ttl=TTL, timeout=None)
+checkout = Saga("checkout", ttl=TTL, data_type=Purchase)
+
+
+@checkout.step
+async def reserve(step: Step[Purchase], t: AsyncTransaction) -> int:
+    product = await products.within(t).get(step.data.product)
+    if product is None or product.stock < step.data.quantity:
+        raise Impossible("not in stock")
+    product.stock -= step.data.quantity
+    order = Order(**asdict(step.data), cents=product.cents * step.data.quantity)
+    await products.within(t).put(product)
+    await orders.within(t).insert(order)
+    return order.cents
+
+
+@reserve.undo
+async def cancel(step: Step[Purchase], t: AsyncTransaction) -> None:
+    if product := await products.within(t).get(step.data.product):
+        product.stock += step.data.quantity
+        await products.within(t).put(product)
+    await orders.within(t).put(Order(**asdict(step.data), cents=step.result, state="cancelled"))
+    await mails.put(str(step.data.id), transaction=t)
+
+
+@checkout.step
+async def charge(step: Step[Purchase]) -> None:
+    if step.results["reserve"] > CARD_LIMIT:
+        raise Impossible("the card was declined")
+    with suppress(AlreadyExists):  # As a real bank does, execute each request id once.
+        await payments.insert(Payment(step.id, step.data.id, step.results["reserve"]))
+
+
+@charge.undo
+async def refund(step: Step[Purchase]) -> None:
+    await payments.put(Payment(step.id, step.data.id, 0))  # This also refuses a charge that arrives late.
+
+
+@checkout.step
+async def confirm(step: Step[Purchase], t: AsyncTransaction) -> None:
+    await orders.within(t).put(Order(**asdict(step.data), cents=step.results["reserve"], state="paid"))
+    await mails.put(str(step.data.id), transaction=t)
+
+
+async def write_mails() -> None:
+    while True:
+        try:
+            async with mails.take() as item, client.transaction() as t:
+                if order := await orders.within(t).get(UUID(item.value.decode())):
+                    text = f"Dear {order.customer}, your order is {order.state}."
+                    await outbox.within(t).insert(Mail(uuid4(), order.id, text))
+                await item.done(transaction=t)
+        except Exception:
+            logging.exception("a mail has failed; the queue tries it again")
+            await asyncio.sleep(1)
+
+
+async def report_nightly(leadership: AsyncLeadership) -> None:
+    """Save the total revenue after each midnight. A new leader makes up for a report that is missing today."""
+    while True:
+        key = f"revenue/{datetime.now(UTC).date()}"
+        if await client.get(key) is None:
+            cents = sum([order.cents async for order in orders.scan() if order.state == "paid"])
+            async with client.transaction() as t:
+                await t.require(leadership)
+                await t.put(key, str(cents))
+        await asyncio.sleep(60)
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    async with client, mails, asyncio.TaskGroup() as group:
+        nightly = AsyncElection(client, "nightly", ttl=TTL).lead(report_nightly)
+        tasks = [group.create_task(work) for work in (checkout.work(client), write_mails(), nightly)]
+        yield
+        for task in tasks:
+            task.cancel()
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.exception_handler(OstrakaError)
+async def refuse(request: Request, error: OstrakaError) -> JSONResponse:
+    return JSONResponse({"detail": str(error)}, 409 if isinstance(error, Undone | AlreadyExists) else 503)
+
+
+@app.post("/products")
+async def add_product(product: Product) -> None:
+    await products.insert(product)
+
+
+@app.post("/orders")
+async def buy(purchase: Purchase) -> Order | None:
+    await checkout.run(client, str(purchase.id), purchase)
+    return await orders.get(purchase.id)
+
+
+@app.get("/orders")
+async def orders_of(customer: str) -> list[Order]:
+    return await orders.find(customer=customer)

@@ -1,0 +1,63 @@
+"""Checks and conversions of the two kinds of clients that recipes get: for asyncio, and for threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+
+from ostraka.client import AsyncClient, AsyncTransaction, Client, Transaction
+
+Arguments = ParamSpec("Arguments")
+Answer = TypeVar("Answer", covariant=True)
+
+
+def async_client(client: AsyncClient | Client, recipe: object) -> AsyncClient:
+    """The client of a recipe for asyncio. Raises TypeError for one for threads."""
+    if isinstance(client, Client):
+        name = type(recipe).__name__
+        raise TypeError(f"{name} needs an AsyncClient: with a Client, use {name.removeprefix('Async')}")
+    return client
+
+
+def own_transaction(client: AsyncClient, transaction: AsyncTransaction | Transaction) -> AsyncTransaction:
+    """A transaction that a recipe of this client can join. That of another client may be in another keyspace."""
+    found = transaction._wrapped if isinstance(transaction, Transaction) else transaction
+    if not isinstance(found, AsyncTransaction) or found._calls is not client._calls:
+        raise ValueError("the transaction must come from transaction() or transactional of the recipe's own client")
+    return found
+
+
+def inner_client(client: Client | AsyncClient, recipe: object) -> AsyncClient:
+    """The client for asyncio inside the client of a recipe for threads."""
+    if isinstance(client, AsyncClient):
+        name = type(recipe).__name__
+        raise TypeError(f"{name} is for threads, and needs a Client: with an AsyncClient, use Async{name}")
+    return client._wrapped
+
+
+def unwrapped(client: AsyncClient | Client) -> AsyncClient:
+    """The client for asyncio behind either kind."""
+    return client._wrapped if isinstance(client, Client) else client
+
+
+class _ForBoth(Protocol[Arguments, Answer]):
+    @overload
+    def __call__(
+        self, client: AsyncClient, *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Coroutine[Any, Any, Answer]: ...
+    @overload
+    def __call__(self, client: Client, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer: ...
+
+
+def for_both_clients(
+    method: Callable[Concatenate[Any, AsyncClient | Client, Arguments], Coroutine[Any, Any, Answer]],
+) -> _ForBoth[Arguments, Answer]:
+    """Let a coroutine method block if its first argument is a client for threads."""
+
+    @wraps(method)
+    def run(self: object, client: AsyncClient | Client, *args: Any, **kwargs: Any) -> Any:
+        coroutine = method(self, client, *args, **kwargs)
+        return client._thread.wait(coroutine) if isinstance(client, Client) else coroutine
+
+    return cast("_ForBoth[Arguments, Answer]", run)

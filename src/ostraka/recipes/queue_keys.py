@@ -1,0 +1,115 @@
+"""The keys of a queue, and the search for its next item.
+
+An item's name is a time in nanoseconds, and a random number. After failures, a dot and their number follow. So the
+value is always the user's own, and workers in Go and of older releases can take the item. See docs/recipes.md.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Awaitable, Callable, Container
+from typing import Final
+
+from ostraka.client import Get, KeyValue
+from ostraka.client.locks import (
+    LEASE_ID,
+    is_key_of,
+)
+from ostraka.client.operations import prefix_end
+from ostraka.client.results import RangeResult
+from ostraka.recipes.base import seconds_until, time_after
+
+_NAME: Final = re.compile(rb"((\d{1,20})-[0-9a-f]{8}|\d{19})(?:\.(\d{1,20}))?")  # In our format or in Go's.
+
+
+class QueueKeys:
+    """The prefixes of a queue's keys. Go's workers take every key that begins with the queue's name."""
+
+    def __init__(self, queue: bytes) -> None:
+        self.ready: Final = queue + b"/"
+        own = b"__" + queue
+        self.delayed: Final = own + b"/delayed/"
+        self.taken: Final = own + b"/taken/"
+        self.claims: Final = own + b"/claims/"
+        self.failed: Final = own + b"/failed/"
+        self.errors: Final = own + b"/errors/"
+        self.workers: Final = own + b"/workers"
+        self.waiting: Final = own + b"/waiting"
+
+    def new(self, delay: float = 0.0, failures: int = 0) -> bytes:
+        """A key at the end of the queue, or for the end of this delay in seconds."""
+        name = b"%d-%s" % (time_after(delay), secrets.token_hex(4).encode())
+        return (self.delayed if delay else self.ready) + with_failures(name, failures)
+
+    def claim(self, item: bytes) -> bytes:
+        """The key that exists while a worker has an item that is too large to move."""
+        return self.claims + name_of(item)
+
+    def holder(self, key: bytes) -> bytes | None:
+        """The worker that has this taken item. None: the key belongs to a queue with a longer name."""
+        worker = key.removeprefix(self.taken).partition(b"/")[0]
+        return worker if LEASE_ID.fullmatch(worker) else None
+
+
+def is_item(prefix: bytes, key: bytes) -> bool:
+    """True if a key consists of this prefix and the name of an item."""
+    return is_key_of(prefix, key, _NAME)
+
+
+def name_of(key: bytes) -> bytes:
+    """The name of the item with this key."""
+    return key.rpartition(b"/")[2]
+
+
+def failures_of(key: bytes) -> int:
+    """The number of failed attempts of the item with this key."""
+    return int(name_of(key).partition(b".")[2] or 0)
+
+
+def with_failures(name: bytes, failures: int) -> bytes:
+    """The name of an item with this number of failures."""
+    return name.partition(b".")[0] + (b".%d" % failures if failures else b"")
+
+
+class ItemSearch:
+    """A search for the items that can be taken now, in their order. Other keys may have the same prefixes."""
+
+    def __init__(
+        self, read: Callable[[Get], Awaitable[RangeResult]], keys: QueueKeys, skipped: Container[bytes]
+    ) -> None:
+        self.revision = 0  # The revision of the first read. Later changes may have been missed.
+        self.next_due: int | None = None  # The time at which the next delay ends.
+        self._read: Final = read
+        self._delayed: Final = keys.delayed
+        self._skipped: Final = skipped
+        self._starts: Final = {prefix: prefix + b"0" for prefix in (keys.delayed, keys.ready)}  # Unfinished ranges.
+
+    async def next(self) -> KeyValue | None:
+        """The next item; None after the last one."""
+        firsts = {}
+        for prefix in list(self._starts):
+            if (pair := await self._first(prefix)) is not None:
+                firsts[prefix] = pair
+            else:
+                del self._starts[prefix]
+        if not firsts:
+            return None
+        prefix = min(firsts, key=lambda each: name_of(firsts[each].key))
+        self._starts[prefix] = firsts[prefix].key + b"\0"
+        return firsts[prefix]
+
+    async def _first(self, prefix: bytes) -> KeyValue | None:
+        while True:
+            found = await self._read(Get(self._starts[prefix], prefix + b":", limit=1))  # ":" follows the digits.
+            self.revision = self.revision or found.revision
+            if not found.kvs:
+                return None
+            [pair] = found.kvs
+            if (item := _NAME.fullmatch(pair.key, len(prefix))) and pair.key not in self._skipped:
+                if prefix == self._delayed and seconds_until(due := int(item[2] or item[1])):
+                    self.next_due = due
+                    return None
+                return pair
+            name, slash, _ = pair.key.removeprefix(prefix).partition(b"/")
+            self._starts[prefix] = prefix_end(prefix + name + slash) if slash else pair.key + b"\0"

@@ -1,0 +1,305 @@
+"""Leaders' functions, failing and delayed items, workers of sagas, and recipes in transactions."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka import recipes
+from ostraka.cli.__main__ import main
+from ostraka.client import AsyncClient, AsyncTransaction, Client
+from ostraka.errors import Lost, NotSupported, OutcomeUnknown, PermissionDenied, TooLarge, Undone
+from ostraka.recipes import AsyncElection, AsyncQueue, Saga, base, blocking, locks, saga_worker
+from ostraka.recipes import saga as sagas
+
+from .test_recipe_limits import Outage, full, require_empty, taken
+from .test_recipes import keys, until
+from .test_saga import Crash, saga_of
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr(sagas, "FIRST_RETRY_PAUSE", 0.0)
+    for module in (base, blocking, locks, saga_worker):
+        monkeypatch.setattr(module, "RESTART_PAUSE", 0.02)
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The recipes' time, which only the test changes."""
+    clock = SimpleNamespace(seconds=1_800_000_000, time_ns=lambda: clock.seconds * 10**9)
+    monkeypatch.setattr(base, "time", clock)
+    return clock
+
+
+@pytest.fixture
+def member(endpoint, is_etcd):
+    if is_etcd:
+        pytest.skip("etcd has no interactive transactions")
+    return endpoint
+
+
+async def fail(queue):
+    with pytest.raises(KeyError):
+        async with queue.take() as item:
+            raise KeyError("bad")
+    return item
+
+
+async def test_a_leader_goes_on_after_a_long_wait_an_outage_a_loss_and_an_error(endpoint, caplog):
+    tokens = []
+
+    async def job(leadership):
+        tokens.append(leadership.token)
+        if len(tokens) == 1:
+            await other.delete(leadership.key)
+            await asyncio.Future()  # Only a cancellation ends this.
+        if len(tokens) == 2:
+            raise KeyError("bad")
+
+    async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
+        async with other.election("e").campaign():
+            outage = Outage(client)
+            leading = asyncio.create_task(AsyncElection(client, "e", timeout=0).lead(job))
+            await until(lambda: "begins again" in caplog.text)
+            outage.end()
+            while len(await keys(other, "e/")) < 2:
+                assert not tokens
+        await leading
+        assert len(set(tokens)) == 3 and "KeyError" in caplog.text and not await keys(other, "e/")
+        Outage(client, error=PermissionDenied)
+        with pytest.raises(PermissionDenied):
+            await AsyncElection(client, "e").lead(job)
+
+
+def test_background_work_in_threads_ends_with_the_client(endpoint):
+    def job(leadership):
+        saga.start(client, str(leadership.token))
+        if len(saga.runs(client)) < 3:
+            client.delete(leadership.key)
+        leadership.lost.wait()
+
+    saga = saga_of(lambda step: 1)
+    with ThreadPoolExecutor() as threads, Client([endpoint]) as client:
+        work = [threads.submit(recipes.Election(client, "e").lead, job) for _ in range(2)]
+        work.append(threads.submit(saga.work, client))
+        while len(saga.runs(client, "done")) < 3:
+            time.sleep(0.01)
+    assert [each.result() for each in work] == [None] * 3
+
+
+async def test_a_bad_item_waits_longer_each_time_and_then_fails(endpoint, clock):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "q", attempts=3, retry_delay=50) as queue:
+        await client.put("q/1700000000000000000-0123abcd", "of a release")
+        await AsyncQueue(client, "q/1").put("of another queue")
+        for attempt, delay in ((1, 50), (2, 100)):
+            await (await taken(queue)).give_back()
+            assert (await fail(queue)).attempt == attempt and await queue.length() == 1
+            await until(lambda: keys(client, "__q/delayed/"))
+            clock.seconds += delay - 1
+            await require_empty(queue)
+            clock.seconds += 1
+        await fail(queue)
+        await until(queue.failed)
+        [failed] = await queue.failed()
+        assert (failed.value, failed.attempts, failed.error) == (b"of a release", 3, "KeyError: 'bad'")
+        assert await queue.length() == 0
+        await asyncio.gather(queue.retry(failed.id), queue.retry(failed.id))
+        assert (await taken(queue)).attempt == 1 and await queue.length() == 1 and not await queue.failed()
+
+
+async def test_an_item_that_ends_its_workers_fails(endpoint):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "q", attempts=2) as queue:
+        await queue.put("poison")
+        for attempt in (1, 2):
+            assert (await taken(queue)).attempt == attempt
+            await queue.close()
+        await queue.put("good")
+        await (await taken(queue)).done()
+        await until(queue.failed)
+        await queue.discard((await queue.failed())[0].id)
+        await queue.close()
+        assert not await keys(client, "")
+
+
+async def test_a_waiting_worker_wakes_for_the_earliest_delay(endpoint):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "q") as queue:
+        await queue.put("late", delay=3600)
+        waiting = asyncio.create_task(taken(queue))
+        await until(lambda: keys(client, "__q/waiting/"))
+        await queue.put("soon", delay=0.1)
+        assert (await waiting).value == b"soon"
+        for wrong in (-1, float("nan"), float("inf")):
+            with pytest.raises(ValueError, match="a delay is"):
+                await queue.put("", delay=wrong)
+
+
+async def test_a_bad_item_that_can_not_move_waits_too(endpoint):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "q", retry_delay=100) as queue:
+        await queue.put("bad")
+        async with full(client):
+            await fail(queue)
+            await require_empty(queue)
+            async with AsyncQueue(client, "q", retry_delay=0.01) as quick:
+                assert (await fail(quick)).value == (await fail(quick)).value
+
+
+async def test_items_are_added_and_done_only_with_their_transaction(member):
+    async with AsyncClient([member]) as client, AsyncQueue(client, "q", retry_delay=0) as queue:
+        for value in (0, 1):
+            with contextlib.suppress(ZeroDivisionError):
+                async with client.transaction() as t:
+                    await queue.put("x", transaction=t)
+                    _ = 1 / value
+            assert await queue.length() == value
+        with pytest.raises(ValueError, match="must end before"):
+            async with client.transaction() as t, queue.take() as item:
+                await item.done(transaction=t)
+        async with queue.take() as item:
+            with contextlib.suppress(KeyError):
+                async with client.transaction() as t:
+                    await item.done(transaction=t)
+                    raise KeyError
+        async with client.transaction() as t:
+            await t.get("an old snapshot")
+            async with queue.take() as item:
+                with pytest.raises(Lost, match="after the transaction began"):
+                    await item.done(transaction=t)
+
+        @client.transactional
+        async def work(t, item):
+            if await t.get("conflict") is None:
+                await client.put("conflict")
+            await t.add("done", 1)
+            await item.done(transaction=t)
+
+        lost = await taken(queue)
+        await queue.close()
+        async with queue.take() as item:
+            await work(item)
+        with pytest.raises(Lost):
+            await work(lost)
+        assert (item.attempt, await queue.length(), (await client.get("done")).value) == (5, 0, b"1")
+        with pytest.raises(ValueError, match="own client"):
+            await queue.put("x", transaction=AsyncClient([member], keyspace="other").transaction())
+
+
+async def test_steps_in_transactions_count_once_and_only_committed_ones_are_undone(member):
+    async def take(step, t):
+        await t.put("n", str(int((await t.get("n")).value) + 1))
+
+    async def again(step, t):
+        await take(step, t)
+        return 1 / step.data
+
+    async def give(step, t):
+        await t.add("n", -1)
+
+    saga = Saga("trip", attempts=2)
+    saga.step(take).undo(give), saga.step(again).undo(give)
+    async with AsyncClient([member]) as client:
+        await client.put("n", "0")
+        ends = await asyncio.gather(*(saga.run(client, str(n), n % 2) for n in range(6)), return_exceptions=True)
+        assert [*map(type, ends)] == [Undone, dict] * 3 and (await client.get("n")).value == b"6"
+        with pytest.raises(TypeError, match="add `async`"):
+            await saga_of(lambda step, t: None).run(client, "x")
+        with pytest.raises(TooLarge):
+            async with client.transaction() as t:
+                await saga.start(client, "no room for a failure", "x" * ((3 << 19) - 1000), transaction=t)
+
+
+@pytest.mark.parametrize("fault", ["lost reply", "lost lock", "old member"])
+async def test_the_transaction_of_a_step_commits_once(member, monkeypatch, fault):
+    commit = AsyncTransaction._commit
+
+    async def disturbed(transaction):
+        monkeypatch.setattr(AsyncTransaction, "_commit", commit)
+        if fault == "old member":
+            raise NotSupported
+        if fault == "lost lock":
+            await client.delete(prefix="saga-locks/")
+        await commit(transaction)
+        raise OutcomeUnknown("the reply was lost")
+
+    async def count(step, t):
+        await t.add("n", 1)
+
+    monkeypatch.setattr(AsyncTransaction, "_commit", disturbed)
+    async with AsyncClient([member]) as client:
+        with pytest.raises(OutcomeUnknown):
+            await saga_of(count).run(client, "1")
+        assert bool(await client.get("n")) == (fault == "lost reply")
+        await saga_of(count).run(client, "1")
+        assert (await client.get("n")).value == b"1"
+
+
+async def test_workers_finish_crashed_started_and_sleeping_runs(endpoint):
+    log = []
+
+    async def first(step):
+        log.append(step.data)
+        if len(log) == 1:
+            raise Crash
+        step.sleep_after(0.05)
+
+    saga = saga_of(first)
+    async with AsyncClient([endpoint]) as client:
+        await client.put("sagas/trip/other", b"\xff")
+        with pytest.raises(Crash):
+            await saga.run(client, "0", 0)
+        workers = asyncio.gather(*(saga.work(client, concurrency=2) for _ in range(2)))
+        for number in (1, 2, 3, 1):
+            await saga.start(client, str(number), number)
+        assert await saga.run(client, "4", 4) == {"first": None}
+        while len(await saga.runs(client, "done")) < 5:
+            await asyncio.sleep(0.01)
+    await workers
+    assert sorted(log) == [0, 0, 1, 2, 3, 4]
+
+
+def test_runs_are_listed_with_their_sleep_and_errors(endpoint, clock, capsys):
+    def wait(step):
+        step.sleep_after(100)
+
+    def pay(step):
+        seen.append(saga.runs(client)[0].error)
+        raise OSError("no\x1bbank")
+
+    saga, seen = Saga("trip", attempts=2), []
+    saga.step(wait), saga.step(pay).undo(lambda step: 1 / 0)
+    with Client([endpoint]) as client:
+        saga.start(client, "1")
+        assert saga.resume(client) == ["1"]
+        clock.seconds += 99
+        assert saga.resume(client) == [] and not client.get_prefix("saga-locks/").kvs
+        client.put(b"sagas/other/\x1b\xff", "{")
+        assert main(["saga", "--endpoints", endpoint]) == 0
+        _, other, row = capsys.readouterr().out.splitlines()
+        assert row.split() == ["trip", "1", "sleeping", "pay", "2027-01-15T08:01:40Z"]
+        assert "unreadable" in other and other.isprintable()
+        clock.seconds += 1
+        with pytest.raises(ExceptionGroup):
+            saga.resume(client)
+    assert seen == ["", "pay: OSError: no bank"]
+    assert main(["saga", "trip", "--state", "undoing", "-o", "json", "--endpoints", endpoint]) == 0
+    [run] = json.loads(capsys.readouterr().out)
+    assert (run["step"], run["error"]) == ("pay", "pay: ZeroDivisionError: division by zero")
+
+
+def test_a_recipe_names_the_remedy_for_the_wrong_client():
+    names = {name[5:] for name in recipes.__all__ if name.startswith("Async")} - {"Item", "Registration"}
+    with Client(["127.0.0.1:1"]) as client:
+        for name in names:
+            arguments = ["x", 1] if name in ("Semaphore", "DoubleBarrier") else ["x"]
+            with pytest.raises(TypeError, match=f"with an AsyncClient, use Async{name}"):
+                getattr(recipes, name)(client._wrapped, *arguments)
+            with pytest.raises(TypeError, match=f"with a Client, use {name}"):
+                getattr(recipes, f"Async{name}")(client, *arguments)

@@ -217,9 +217,10 @@ def test_replicated_objects_are_kept(tmp_path):
 
     async def add(directory: Path, copy: Path | None = None) -> int:
         tally = ostraka.replicate(Tally)
-        async with ostraka.Node(tally, data_dir=directory):
+        async with ostraka.Node(tally, data_dir=directory) as node:
             value = await tally.add(1)
             if copy is not None:
+                node._server.host.store._flusher.submit(lambda: None).result()  # A running flush replaces files.
                 shutil.copytree(directory, copy, ignore=shutil.ignore_patterns("*.sock"))
         return value
 

@@ -51,8 +51,10 @@ class MvccTable(Table):
         if (summary := self._strategy.summary(key)) is not None and key not in self._pending:
             return summary
         row = self._cache.get(key)
-        if row is UNKNOWN and (row := self._load(key)) is not None and len(row) < self._strategy.large_bytes:
-            self._misses += 1
+        if row is UNKNOWN:
+            row = self._load(key)
+            if row is not None and len(row) < self._strategy.large_bytes:
+                self._misses += 1
         return row
 
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:

@@ -255,7 +255,7 @@ class RocksStore(RocksReader):
 
     def write(self, batch: Batch) -> None:
         writes, handle_of = rocksdict.WriteBatch(raw_mode=True), self._families.handle_of
-        for key in sorted(batch):  # RocksDB inserts sorted keys much faster.
+        for key in sorted(batch):  # RocksDB inserts a key faster directly after its neighbour.
             if (value := batch[key]) is None:
                 writes.delete(key, handle_of(key))
             else:

@@ -24,8 +24,10 @@ class RowCache:
 
     def get(self, key: bytes) -> bytes | None:
         value = self._hot.get(key, UNKNOWN)
-        if value is UNKNOWN and (value := self._warm.get(key, UNKNOWN)) is not UNKNOWN:
-            self.add(key, value)
+        if value is UNKNOWN:
+            value = self._warm.get(key, UNKNOWN)
+            if value is not UNKNOWN:
+                self.add(key, value)
         return value
 
     def add(self, key: bytes, value: bytes | None) -> None:

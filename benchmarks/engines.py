@@ -33,6 +33,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from hashlib import blake2b
 from pathlib import Path
 from random import Random
@@ -40,7 +41,7 @@ from typing import Any
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from raft_figures import ELECTION_TIMEOUT, elections
+from raft_figures import elections, elections_table
 from versus.cluster import Cluster
 from versus.driver import Driver, build
 from versus.main import REPOSITORY, find_ostraka, positive, positive_int, progress
@@ -288,22 +289,6 @@ def describe(samples: Sequence[Sample]) -> str:
     return f"{median(lambda s: s.rate):,.0f}, {waits}, {median(lambda s: s.cpu):.0f}"
 
 
-def elections_table(names: Sequence[str], kills: int) -> str:
-    lines = [
-        "| after `kill -9` of the leader, in election timeouts | another leads | serves writes |",
-        "|---|---:|---:|",
-    ]
-    for name in names:
-        progress(f"elections, {name}")
-        found = elections(kills, (), name, size_of(name, 3))
-        columns = [
-            f"{statistics.median(times) / ELECTION_TIMEOUT:.2f} / {max(times) / ELECTION_TIMEOUT:.2f}"
-            for times in ([each.elected for each in found], [each.served for each in found])
-        ]
-        lines.append(f"| {name}, median / worst of {kills} | {columns[0]} | {columns[1]} |")
-    return "\n".join(lines)
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", default="messages,batches,load,signed,elections", help="which, comma-separated")
@@ -331,7 +316,8 @@ def main() -> int:
     if "signed" in wanted:
         print(signed_table(callers, options.seconds) + "\n")
     if "elections" in wanted:
-        print(elections_table(names, options.kills))
+        systems = {name: partial(elections, consensus=name, size=size_of(name, 3)) for name in names}
+        print(elections_table(options.kills, systems))
     return 0
 
 

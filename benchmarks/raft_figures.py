@@ -4,8 +4,8 @@
         [--seconds 4]
 
 Elections: three processes with etcd's default timeouts, and one client that sends the next put after each reply. The
-leader is killed repeatedly. The results are the time until another node leads, and the time until the client's next put
-is answered. With leader leases the next leader's writes wait until the old lease has expired.
+leader is killed repeatedly. The results are the time until another node leads, and the time until a put is answered
+that began after the leader's end. Multi-Paxos, leader leases and etcd have their own rows.
 
 Changes: one client puts in the same way while members are added and removed and the leadership is transferred. The
 result is the longest time without a reply, from the request for a change until a second after its end.
@@ -23,22 +23,23 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from catching_up import catching_up_table
 from versus.cluster import Cluster as Versus
-from versus.driver import Driver, build
-from versus.main import REPOSITORY, find_ostraka, positive, positive_int, progress
+from versus.driver import Driver, Missing, build
+from versus.main import REPOSITORY, find_etcd, find_ostraka, positive, positive_int, progress
 from versus.report import Row, Sample
 from versus.usage import describe_machine
 
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
-from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
+from ostraka.harness.cluster import SERVE, Cluster, MemberProcess, choose_addresses
 
 ELECTION_TIMEOUT = 1.0  # Seconds: the default of `--election-timeout`.
 LEASE = ("--leader-lease", "1000")  # The maximal length.
@@ -61,19 +62,22 @@ class Failover(NamedTuple):
 class Writer(threading.Thread):
     """Sends the next put after each reply, and records the time of the last reply."""
 
-    def __init__(self, endpoints: Sequence[str]) -> None:
+    def __init__(self, endpoints: Sequence[str], timeout: float = 5.0) -> None:
         super().__init__(daemon=True)
+        self.timeout = timeout
+        self.sent = 0.0  # The start of the last put that was answered.
         self.endpoints = endpoints
         self.answered = 0.0
         self.longest = 0.0  # The longest time in seconds without a reply. Readers reset it to 0.
         self.stopping = False
 
     def run(self) -> None:
-        with Client(self.endpoints, timeout=5.0) as client:
+        with Client(self.endpoints, timeout=self.timeout) as client:
             while not self.stopping:
                 try:
+                    sent = time.monotonic()
                     client.put("key", b"x" * 100)
-                    now = time.monotonic()
+                    self.sent, now = sent, time.monotonic()
                     self.longest, self.answered = max(self.longest, now - self.answered), now
                 except OstrakaError:
                     time.sleep(0.002)
@@ -104,11 +108,12 @@ def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Wr
     """Kill the leader, and restart it after a new one serves."""
     leader, term = until(lambda: leader_of(clients))
     others = {node: client for node, client in clients.items() if node is not leader}
-    leader.kill()
     killed = time.monotonic()
+    leader.kill()
+    ended = time.monotonic()
     until(lambda: leader_of(others, term))
     elected = time.monotonic() - killed
-    until(lambda: writer.answered > killed + 0.02 or None)  # Earlier replies may be read a moment later.
+    until(lambda: writer.sent > ended or None)  # The old leader may have committed an earlier put.
     found = Failover(elected, time.monotonic() - killed)
     progress(f"  {leader.name} killed: another leads after {found.elected:.2f} s, serves after {found.served:.2f} s")
     cluster.launch(leader)
@@ -116,18 +121,24 @@ def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Wr
     return found
 
 
-def elections(kills: int, flags: Sequence[str], consensus: str = "raft", size: int = 3) -> list[Failover]:
+def elections(
+    kills: int, flags: Sequence[str] = (), consensus: str = "raft", size: int = 3, command: Sequence[str] = SERVE
+) -> list[Failover]:
     """Kill the leader `kills` times."""
     found: list[Failover] = []
     with (
         tempfile.TemporaryDirectory(dir=REPOSITORY / "build" / "bench") as directory,
         Cluster(
-            Path(directory) / "cluster", size, consensus=consensus, flags=("--log-level", "warn", *flags)
+            Path(directory) / "cluster",
+            size,
+            consensus=consensus,
+            command=command,
+            flags=("--log-level", "warn", *flags),
         ) as cluster,
     ):
         cluster.start()
         clients = {node: Client([node.endpoint], timeout=0.5) for node in cluster.nodes}
-        writer = Writer(cluster.endpoints)
+        writer = Writer(cluster.endpoints, timeout=0.25)  # etcd does not answer a put that went to a dead leader.
         writer.start()
         for _ in range(kills):
             time.sleep(2 * ELECTION_TIMEOUT)
@@ -139,21 +150,34 @@ def elections(kills: int, flags: Sequence[str], consensus: str = "raft", size: i
     return found
 
 
-def elections_table(kills: int) -> str:
+def elections_table(kills: int, systems: Mapping[str, Callable[[int], list[Failover]]]) -> str:
+    """A row for each system. Its function measures a number of kills."""
     lines = [
-        f"| after `kill -9` of the leader, {kills} times, in election timeouts | another leads: median / worst "
-        "| serves writes: median / worst |",
+        f"| seconds after `kill -9` of the leader, {kills} times | another leads: median / worst "
+        "| the next write: median / worst |",
         "|---|---:|---:|",
     ]
-    for way, flags in WAYS.items():
-        progress(f"elections, {way}")
-        found = elections(kills, flags)
-        columns = [
-            f"{statistics.median(times) / ELECTION_TIMEOUT:.2f} / {max(times) / ELECTION_TIMEOUT:.2f}"
-            for times in ([each.elected for each in found], [each.served for each in found])
-        ]
-        lines.append(f"| {way} | {columns[0]} | {columns[1]} |")
+    for name, measure in systems.items():
+        progress(f"elections, {name}")
+        columns = [f"{statistics.median(times):.3f} / {max(times):.3f}" for times in zip(*measure(kills), strict=True)]
+        lines.append(f"| {name} | {columns[0]} | {columns[1]} |")
     return "\n".join(lines)
+
+
+def failover_systems() -> dict[str, Callable[[int], list[Failover]]]:
+    """Ostraka's variants, and etcd if it is installed."""
+    ostraka = partial(elections, command=find_ostraka().command)
+    systems: dict[str, Callable[[int], list[Failover]]] = {
+        "raft": ostraka,
+        "multipaxos": partial(ostraka, consensus="multipaxos"),
+        "raft, lease of 1 s": partial(ostraka, flags=LEASE),
+    }
+    try:
+        peer = find_etcd()
+        systems[f"etcd {peer.version}"] = partial(elections, command=peer.command)
+    except Missing as reason:
+        progress(str(reason))
+    return systems
 
 
 class Changing:
@@ -280,7 +304,7 @@ def main() -> int:
     print(f"Machine: {describe_machine(directory)}.\n")
     wanted = options.only.split(",")
     if "elections" in wanted:
-        print(elections_table(options.kills) + "\n")
+        print(elections_table(options.kills, failover_systems()) + "\n")
     if "changes" in wanted:
         print(changes_table(5 * options.rounds) + "\n")
     if "catching-up" in wanted:

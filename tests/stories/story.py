@@ -184,6 +184,12 @@ class Story(Stage):
         self._note("", f"n{n} hears that its link to n{peer} broke")
         self._tell(self.nodes[n], ev.LinkDown(peer))
 
+    def refuse(self, peer: NodeId, *nodes: NodeId) -> None:
+        """Tell the nodes that the peer has closed their connections, and refuses new ones."""
+        for n in nodes:
+            self._note("", f"n{n} finds the port of n{peer} closed")
+            self._tell(self.nodes[n], ev.LinkDown(peer, refused=True))
+
     def delay_saves(self, n: NodeId) -> None:
         """Leave the node's saves unfinished from now on, until `save`."""
         self.nodes[n].slow = True

@@ -32,7 +32,7 @@ class RecordingReceiver:
     def __init__(self) -> None:
         self.frames: list[tuple[int, bytes]] = []
         self.up: set[int] = set()
-        self.downs = 0
+        self.downs = self.refusals = 0
         self.was_expelled = False
         self.disowned_for = ""
         self.changed = asyncio.Event()
@@ -45,7 +45,8 @@ class RecordingReceiver:
         self.up.add(peer)
         self.changed.set()
 
-    def link_down(self, peer: int) -> None:
+    def link_down(self, peer: int, refused: bool = False) -> None:
+        self.refusals += refused
         self.up.discard(peer)
         self.downs += 1
         self.changed.set()
@@ -579,5 +580,49 @@ def test_a_refused_connection_is_closed_after_a_delay() -> None:
                 await reader.read()
             assert two.loop.time() - begun >= REFUSAL_DELAY
             writer.close()
+
+    run(scene)
+
+
+@pytest.mark.parametrize("ending", [1, 2])
+@pytest.mark.parametrize("is_release", [False, True])
+def test_a_closed_port_is_reported_unless_its_member_would_not_call_back(ending, is_release, monkeypatch):
+    monkeypatch.setattr(tcp, "MAX_REPORT_DELAY", TIMEOUT)
+
+    async def scene() -> None:
+        async with pair() as (one, first, two, second):
+            network, heard = (one, second) if ending == 1 else (two, first)
+            network.hello = msgspec.structs.replace(network.hello, redials=not is_release)
+            await first.until(lambda: first.up == {2})
+            await second.until(lambda: second.up == {1})
+            network.close()
+            await heard.until(lambda: not heard.up)
+            assert (heard.downs, heard.refusals) == (1, not is_release)
+
+    run(scene)
+
+
+@pytest.mark.parametrize("closed_port", [None, 1, 2])
+def test_both_members_call_after_a_break_and_keep_one_connection(closed_port, monkeypatch):
+    """With a closed port, as behind a failed proxy, only its own member's call succeeds. Otherwise the calls cross."""
+    monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 2 * TIMEOUT)
+
+    async def scene() -> None:
+        async with pair() as (one, first, two, second):
+            await first.until(lambda: first.up == {2})
+            await second.until(lambda: second.up == {1})
+            while len(one._links) + len(two._links) < 4:
+                await asyncio.sleep(0.001)
+            if closed_port:
+                (one, two)[closed_port - 1]._servers.pop().close()
+            one._links[2, Channel.CONSENSUS]._transport.abort()
+            await first.until(lambda: first.downs > 0 and first.up == {2})
+            await second.until(lambda: second.downs > 0 and second.up == {1})
+            await asyncio.gather(*one.redials.values(), *two.redials.values())
+            one.send(2, b"there")
+            two.send(1, b"back")
+            await first.until(lambda: first.frames == [(2, b"back")])
+            await second.until(lambda: second.frames == [(1, b"there")])
+            assert closed_port or first.refusals == second.refusals == 0
 
     run(scene)

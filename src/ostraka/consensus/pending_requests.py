@@ -45,6 +45,16 @@ class PendingBatch:
     expires: Instant
     refused: bool = False  # True if a leader has refused the batch during a leadership transfer.
     outlived_leader: bool = False  # True if the leader that got the batch has transferred its leadership since.
+    may_be_in_snapshot: bool = False  # True if this replica has skipped entries since it submitted the batch.
+
+
+@dataclass(slots=True)
+class Orphans:
+    """Submitted batches whose leader has probably ended. The next leader may still commit them."""
+
+    numbers: tuple[int, ...]
+    epoch: int  # No leader of a later epoch got them.
+    expires: Instant
 
 
 @dataclass(slots=True)
@@ -114,6 +124,7 @@ class PendingRequests:
     held: dict[int, PendingBatch] = field(default_factory=dict)  # Batches that wait for a leader, by number.
     # Batches that were given to the leader, by number.
     submitted: dict[int, PendingBatch] = field(default_factory=dict)
+    orphans: Orphans | None = None
     hold_until: Instant = 0  # No batch is given to the leader before this time: leadership is being transferred.
     last_number: int = 0  # The highest number of a batch or membership change.
     own_bytes: int = 0  # Total size of the held and the submitted batches.
@@ -187,15 +198,21 @@ class PendingRequests:
         if (why is Why.TRANSFERRING or waiting.outlived_leader) and not waiting.refused:
             if not waiting.outlived_leader:
                 self.expect_transfer(now)
-            self.last_number += 1
-            batch = Batch(self.node, self.life, self.last_number, waiting.batch.requests)
-            self.held[self.last_number] = PendingBatch(
-                waiting.tokens, batch, now + self.timeouts(HOLD_TIMEOUTS), refused=True
-            )
+            self._hold_again(waiting, now, refused=True)
         else:
             self.own_bytes -= len(waiting.batch.requests)
             self.effects.append(Rejected(waiting.tokens, why, self.leader))
         return True
+
+    def _hold_again(self, waiting: PendingBatch, now: Instant, refused: bool) -> None:
+        """Put the requests of a batch that will never be executed into a new batch."""
+        self.last_number += 1
+        batch = Batch(self.node, self.life, self.last_number, waiting.batch.requests)
+        self.held[self.last_number] = PendingBatch(waiting.tokens, batch, now + self.timeouts(HOLD_TIMEOUTS), refused)
+
+    def _lose(self, waiting: PendingBatch) -> None:
+        self.own_bytes -= len(waiting.batch.requests)
+        self.effects.append(Lost(waiting.tokens))
 
     def match_committed(self, entries: Iterable[Entry]) -> tuple[Named, ...]:
         """Find the batches of this replica's callers in decided entries."""
@@ -233,6 +250,37 @@ class PendingRequests:
         self.leader = leader
         self.read_retry_at = None
         self.hold_until = 0
+
+    # Methods for the requests of a leader that has ended.
+
+    def orphan_submitted(self, epoch: int, expires: Instant) -> None:
+        """Forget the leader of this epoch, but let its batches wait for their outcome until `expires`."""
+        if self.changes:
+            self.lose_submitted()
+        self.orphans = Orphans(tuple(self.submitted), epoch, expires) if self.submitted else None
+        self.leader = 0
+
+    def note_snapshot(self) -> None:
+        """Note that a snapshot replaces entries which `match_committed` has not seen."""
+        for waiting in self.submitted.values():
+            waiting.may_be_in_snapshot = True
+
+    def resubmit_orphans(self, epoch: int, now: Instant) -> None:
+        """Give orphans to the new leader, once the log is matched up to an entry of a later `epoch` than theirs.
+
+        This is only for Raft, where no entry follows one of a later term. So the old batches will never be committed.
+        """
+        if self.orphans is not None and epoch > self.orphans.epoch:
+            self.hold_until = max(self.hold_until, now)
+            for waiting in self._take_orphans(self.orphans):
+                if waiting.may_be_in_snapshot:
+                    self._lose(waiting)
+                else:
+                    self._hold_again(waiting, now, waiting.refused)
+
+    def _take_orphans(self, orphans: Orphans) -> list[PendingBatch]:
+        self.orphans = None
+        return [self.submitted.pop(number) for number in orphans.numbers if number in self.submitted]
 
     # Methods for membership changes.
 
@@ -288,6 +336,8 @@ class PendingRequests:
         waiting: list[PendingBatch | PendingChange | PendingRead] = [*self.held.values(), *self.submitted.values()]
         for each in [*waiting, *self.changes.values(), *self.reads]:
             each.expires += by
+        if self.orphans is not None:
+            self.orphans.expires += by
 
     def expire(self, now: Instant) -> None:
         """End requests that waited too long. Reject those that no leader received. Report the others as lost."""
@@ -296,9 +346,10 @@ class PendingRequests:
             self.own_bytes -= len(first.batch.requests)
             self.effects.append(Rejected(first.tokens, Why.NO_LEADER))
         while self.submitted and (first := next(iter(self.submitted.values()))).expires <= now:
-            del self.submitted[first.batch.number]
-            self.own_bytes -= len(first.batch.requests)
-            self.effects.append(Lost(first.tokens))
+            self._lose(self.submitted.pop(first.batch.number))
+        if self.orphans is not None and self.orphans.expires <= now:
+            for waiting in self._take_orphans(self.orphans):
+                self._lose(waiting)
         while self.changes and (change := next(iter(self.changes.values()))).expires <= now:
             del self.changes[next(iter(self.changes))]
             self.effects.append(Lost((change.token,)))
@@ -309,6 +360,8 @@ class PendingRequests:
         due = [next(iter(waiting.values())).expires for waiting in (self.held, self.submitted) if waiting]
         if self.changes:
             due.append(next(iter(self.changes.values())).expires)
+        if self.orphans is not None:
+            due.append(self.orphans.expires)
         if self.held and self.leader:
             due.append(self.hold_until)
         if self.reads:

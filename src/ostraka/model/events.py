@@ -155,3 +155,4 @@ class LinkDown(Event, frozen=True, gc=False):
     """The connection to this peer broke. Recently sent messages may be lost."""
 
     peer: NodeId
+    refused: bool = False  # The peer also refuses a new connection, so its process has probably ended.

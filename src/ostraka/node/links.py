@@ -69,9 +69,9 @@ class Links:
         self._rollbacks.testify(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))
 
-    def link_down(self, peer: NodeId) -> None:
+    def link_down(self, peer: NodeId, refused: bool = False) -> None:
         self._host.connected.discard(peer)
-        self._add_event_to_all(partial(events.LinkDown, peer))
+        self._add_event_to_all(partial(events.LinkDown, peer, refused))
 
     def _add_event_to_all(self, make: Callable[[], events.Event]) -> None:
         if not self._host.stopped:

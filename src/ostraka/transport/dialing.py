@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -24,3 +25,9 @@ async def dial(url: str, credentials: Credentials, make: Callable[[], Protocol])
     if host.startswith(UNIX):
         return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)
     return await loop.create_connection(make, host, port, **tls)
+
+
+def is_refusal(error: Exception) -> bool:
+    """True if `dial` has failed because the port is closed."""
+    # For a name with several addresses, the event loop joins their errors into one text, without a number.
+    return getattr(error, "errno", None) == errno.ECONNREFUSED or f"[Errno {errno.ECONNREFUSED}]" in str(error)

@@ -25,8 +25,8 @@ class Receiver(Protocol):
     def link_up(self, peer: NodeId) -> None:
         """A connection to this peer was made."""
 
-    def link_down(self, peer: NodeId) -> None:
-        """The connection to this peer was lost, and perhaps the last frames with it."""
+    def link_down(self, peer: NodeId, refused: bool = False) -> None:
+        """The connection to this peer was lost, and perhaps the last frames with it. `refused`: its port is closed."""
 
     def expelled(self) -> None:
         """A member reports that this one was removed from the cluster permanently."""

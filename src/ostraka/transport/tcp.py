@@ -3,6 +3,7 @@
 The member with the lower id connects and sends a `Hello`. The other member answers with its own, and the first one
 confirms with a second `Hello`. Either member may refuse with a reason, which both log. If the member with the lower id
 doesn't connect for two seconds, the other one does, because the first may not know it yet, or may have removed it.
+After a connection is lost, both members call at once: see `_redial`.
 
 All frames of one turn of the event loop are sent with one write. A connection with a full queue drops frames, because
 the consensus protocols expect a network that loses messages.
@@ -11,7 +12,6 @@ the consensus protocols expect a network that loses messages.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import socket
 import ssl
@@ -26,7 +26,7 @@ import msgspec
 
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
-from ostraka.transport.dialing import dial
+from ostraka.transport.dialing import dial, is_refusal
 from ostraka.transport.network import Channel, Receiver
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
@@ -43,6 +43,10 @@ MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of peers whose problems are 
 MAX_UNIDENTIFIED: Final = 256  # Maximum accepted connections without a valid hello. One more closes the oldest.
 REFUSAL_DELAY: Final = 1.0  # Seconds before a refused connection is closed, so that callers can't repeat quickly.
 CONNECT_BACK_DELAY = 2.0  # Seconds without a connection after which the member with the higher id connects.
+REDIAL_ATTEMPTS: Final = 3  # A dying process may still accept a connection, just before its port closes.
+REDIAL_PAUSE: Final = 0.005  # Seconds between these attempts.
+MAX_REPORT_DELAY = 0.1  # Seconds for which the report of a lost connection waits for these attempts.
+CROSSING_TIME: Final = 1.0  # Two members have called each other at once if both succeed within so many seconds.
 PEER_TIMEOUT: Final = 5.0  # Seconds for the handshake, and for TCP's acknowledgement of sent bytes.
 
 FRAME_HEADER: Final = Struct(">II")  # A frame's length, and its CRC32C.
@@ -77,7 +81,7 @@ class TcpNetwork:
         self.with_tls: Collection[socket.socket] = ()  # The sockets that use TLS.
         self.also_plain: Collection[socket.socket] = ()  # The TLS sockets that also accept callers without TLS.
         self.loop: Final = loop
-        self.hello = hello
+        self.hello = msgspec.structs.replace(hello, redials=True)
         self.admit = admit
         # True if a member was removed from the cluster permanently.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
@@ -94,6 +98,8 @@ class TcpNetwork:
         self._servers: list[asyncio.AbstractServer | TlsAcceptor] = []
         self._links: dict[tuple[NodeId, Channel], _Connection] = {}  # Connections after the handshake.
         self._connecting: dict[tuple[NodeId, Channel], asyncio.Task[None]] = {}  # The tasks that keep links open.
+        self.redials: Final[dict[NodeId, asyncio.Task[None]]] = {}
+        self._unreported: Final[dict[NodeId, asyncio.TimerHandle]] = {}  # Lost links that the receiver doesn't know of.
         self._call_last: Final = call_last or loop.call_soon
         self._unflushed: list[_Connection] = []
         self._is_corked = False  # True from `cork` to `flush`: no callback for `flush` is needed.
@@ -162,7 +168,7 @@ class TcpNetwork:
                 server.close()
         for sock in self._sockets:
             sock.close()
-        for dialer in self._connecting.values():
+        for dialer in [*self._connecting.values(), *self.redials.values()]:
             dialer.cancel()
         for link in [*self._links.values(), *self.unidentified]:
             link.close()
@@ -194,9 +200,13 @@ class TcpNetwork:
                 await asyncio.sleep(RESTART_RETRY_DELAY if may_lack_tls else CONNECT_BACK_DELAY)
                 if (member, channel) not in self._links:
                     break
+            if member in self.redials:
+                await asyncio.wait([self.redials[member]])
             url, tries_tls = self.members[member], not tries_tls
             try:
-                connection = await self._open_connection(member, channel, self._upgraded(url) if tries_tls else url)
+                connection = self._links.get((member, channel))  # `_redial` may have made it.
+                if connection is None or not connection.is_caller or connection.is_closed_here:
+                    connection = await self._open_connection(member, channel, self._upgraded(url) if tries_tls else url)
                 try:
                     await connection.closed
                 finally:
@@ -206,10 +216,31 @@ class TcpNetwork:
                 self.log_problem(self.members[member], f"cannot reach the member by TLS: {explain(error)}")
             except (OSError, TimeoutError, UnicodeError) as error:  # UnicodeError: an invalid host name.
                 self.log_problem(self.members[member], f"cannot reach the member: {error or 'no answer'}")
-                if getattr(error, "errno", None) == errno.ECONNREFUSED:
+                if is_refusal(error):
                     wait = min(wait, RESTART_RETRY_DELAY)
             await asyncio.sleep(wait)
             wait = min(2 * wait, MAX_RETRY_DELAY)
+
+    async def _redial(self, member: NodeId, url: str) -> None:
+        """Call a member at once after its connection was lost, and report whether its port is closed.
+
+        The other member does the same, if it lives. So its call arrives even if a proxy before its own port has failed.
+        """
+        refused = False
+        for _ in range(REDIAL_ATTEMPTS):
+            try:
+                connection = await self._open_connection(member, Channel.CONSENSUS, url)
+                await connection.wait_for_handshake()
+            except (OSError, UnicodeError) as error:  # `_keep_connected` logs lasting problems.
+                refused = is_refusal(error)
+                if refused or isinstance(error, TimeoutError):
+                    break
+            await asyncio.sleep(REDIAL_PAUSE)
+            if (member, Channel.CONSENSUS) in self._links:
+                break
+        del self.redials[member]
+        if (member, Channel.CONSENSUS) not in self._links and (refused or member in self._unreported):
+            self._report_down(member, refused)
 
     async def _open_connection(self, member: NodeId, channel: Channel, url: str) -> _Connection:
         if not uses_tls(url) and self._requires_certificates and not self.upgrades_to_tls:
@@ -248,9 +279,14 @@ class TcpNetwork:
         """Use this connection for its peer, after the handshake. It replaces an older one of the same peer."""
         key = (link.peer, link.channel)
         old = self._links.get(key)
+        if old is not None and old.has_priority_over(link):
+            link.close()
+            return
         if old is not None:
-            self._forget(old)
             old.close()
+            self._forget(old)
+        if link.channel == Channel.CONSENSUS and link.peer in self._unreported:
+            self._report_down(link.peer)
         self._links[key] = link
         self.log_problem(link.name, "")
         if link.channel == Channel.CONSENSUS and self.receiver is not None:
@@ -264,8 +300,21 @@ class TcpNetwork:
     def _forget(self, link: _Connection) -> None:
         del self._links[link.peer, link.channel]
         self.traffic[link.peer].disconnections += link.channel == Channel.CONSENSUS
-        if link.channel == Channel.CONSENSUS and self.receiver is not None:
-            self.receiver.link_down(link.peer)
+        if link.channel != Channel.CONSENSUS or self.receiver is None:
+            return
+        peer, url = link.peer, self.members.get(link.peer)
+        if url and link.peer_redials and not link.is_closed_here and peer not in self.redials:
+            # The report waits, because a follower gives up its forwarded requests if the link is merely broken.
+            self._unreported[peer] = self.loop.call_later(MAX_REPORT_DELAY, self._report_down, peer)
+            self.redials[peer] = self.loop.create_task(self._redial(peer, self._upgraded(url) if link.has_tls else url))
+        else:
+            self._report_down(peer)
+
+    def _report_down(self, peer: NodeId, refused: bool = False) -> None:
+        if peer in self._unreported:
+            self._unreported.pop(peer).cancel()
+        if self.receiver is not None:
+            self.receiver.link_down(peer, refused)
 
     def flush_later(self, link: _Connection) -> None:
         """Write this connection's frames at the end of the event loop's turn."""
@@ -309,6 +358,11 @@ class _Connection(asyncio.Protocol):
         self.peer: NodeId = expected  # The peer's id; 0 before an unknown caller's hello.
         self.is_caller: Final = expected != 0  # True if this member has opened the connection.
         self.established = False  # True after the handshake.
+        self._established_at = 0.0  # By the loop's clock.
+        self._handshake_ended: Final = asyncio.Event()
+        self.has_tls = False
+        self.peer_redials = False  # See `Hello.redials`.
+        self.is_closed_here = False  # True if this member has closed the connection.
         self.closed: Final[asyncio.Future[None]] = network.loop.create_future()
         self._transport: asyncio.Transport | None = None
         self._received = bytearray()
@@ -327,6 +381,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        self.has_tls = transport.get_extra_info("ssl_object") is not None
         caller = transport.get_extra_info("peername")  # None if the caller has already disconnected.
         address = "nowhere" if caller is None else address_text(caller)
         self.name = self.network.members.get(self.peer) or f"a caller from {address}"
@@ -357,10 +412,21 @@ class _Connection(asyncio.Protocol):
         elif self.is_caller:
             self._send_hello("")
 
-    @property
-    def has_tls(self) -> bool:
-        """True if this connection uses TLS."""
-        return self._transport is not None and self._transport.get_extra_info("ssl_object") is not None
+    async def wait_for_handshake(self) -> None:
+        """Wait until the connection is established or closed."""
+        try:
+            await self._handshake_ended.wait()
+        finally:
+            if not self.established:
+                self.close()
+
+    def has_priority_over(self, newer: _Connection) -> bool:
+        """True if both members have called at once, and this is the call of the lower id.
+
+        Otherwise each member might keep another of the two connections, and both would be closed.
+        """
+        crossed = self.is_caller != newer.is_caller and newer._established_at < self._established_at + CROSSING_TIME
+        return crossed and self.peer_redials and self.is_caller == (self.network.hello.member < self.peer)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if isinstance(exc, ssl.SSLError) and not self.established:  # With TLS 1.3, a refusal comes after the handshake.
@@ -373,6 +439,7 @@ class _Connection(asyncio.Protocol):
         self.network.remove_link(self)
 
     def close(self) -> None:
+        self.is_closed_here = True
         if self._transport is not None and not self._transport.is_closing():  # asyncio's TLS can't be closed twice.
             self._transport.close()
 
@@ -483,13 +550,15 @@ class _Connection(asyncio.Protocol):
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
         self._mark_identified()
-        self.established = True
+        self.established, self._established_at = True, self.network.loop.time()
+        self.peer_redials = hello.redials
         self.network.add_link(self)
-        return True
+        return not self.is_closed_here
 
     def _mark_identified(self) -> None:
-        """Stop counting this connection as unidentified."""
+        """Stop counting this connection as unidentified, since its handshake has ended."""
         self.network.unidentified.pop(self, None)
+        self._handshake_ended.set()
 
     def _check_member(self, hello: Hello) -> str:
         """Check that the peer is a member, and the one that this member has called. Returns the problem, or ""."""
@@ -536,6 +605,8 @@ class _Connection(asyncio.Protocol):
         same = hello.magic == wire.MAGIC and hello.cluster == mine.cluster and hello.consensus == mine.consensus
         receiver = self.network.receiver
         if receiver is None or not same:  # Only a member of the same cluster can tell that this one was removed.
+            return
+        if self.peer in self.network.redials:  # A member that was just removed needs a moment to answer its clients.
             return
         if hello.removed:
             receiver.expelled()

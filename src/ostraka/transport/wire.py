@@ -39,6 +39,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     configured: Index = 0  # The log index of the sender's configuration.
     removed: bool = False  # With a refusal: the receiver was removed from the cluster permanently.
     disowned: bool = False  # With a refusal: another disk is registered for the receiver.
+    redials: bool = False  # The sender calls at once after it has lost a connection. Earlier releases don't.
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -32,6 +32,7 @@ from ostraka.consensus.multipaxos.messages import (
 from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Candidate, Canvasser, Follower, Leader, Progress
 from ostraka.consensus.quorum import reached
+from ostraka.consensus.shared import failover
 from ostraka.consensus.shared.clock_drift import with_slower_members
 from ostraka.consensus.shared.leadership_transfer import abandon_if_expired
 from ostraka.model.effects import Send
@@ -66,6 +67,9 @@ def check_timeouts(replica: Replica) -> None:
         if replica.now >= role.quorum_deadline or (replica.saves and replica.now >= replica.saves[0].deadline):
             give_up(replica)
     elif replica.campaign_at is not None and replica.now >= replica.campaign_at:
+        replica.reset_election_timer()
+        canvass(replica)
+    elif failover.take_attempt(replica):
         canvass(replica)
 
 
@@ -103,7 +107,6 @@ def canvass(replica: Replica) -> None:
     """Ask the other voters whether phase 1 could succeed, before a new ballot disturbs them."""
     ballot = next_ballot(replica)
     replica.become(Canvasser(ballot, {replica.id}), 0)
-    replica.reset_election_timer()
     if membership.promised_by_enough(replica, {replica.id}):
         prepare(replica)
     else:
@@ -116,6 +119,8 @@ def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
     A refusal is sent, too: a new member may take part only after it has heard from others. (`Links.probation`)
     """
     if may_promise(replica, message.ballot) and not has_live_leader(replica) and replica.recovery is None:
+        if failover.give_way(replica, sender) and isinstance(replica.role, Canvasser):
+            replica.become(Follower(), 0)
         replica.send_now((sender,), Support(message.ballot))
     else:
         replica.send_now((sender,), Nack(replica.promised))
@@ -294,8 +299,7 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     elif isinstance(role, Follower):
         role.last_contact += lasting
         role.grace_used_at = role.last_contact
-    if replica.campaign_at is not None:
-        replica.campaign_at += lasting
+    replica.postpone_election(lasting)
 
 
 def is_of_leader(replica: Replica, sender: NodeId, message: PaxosMessage) -> bool:

@@ -16,6 +16,7 @@ from ostraka.consensus.multipaxos.log import Log
 from ostraka.consensus.multipaxos.messages import Ballot, HardState, PValue, Schedule, Slot, Voted
 from ostraka.consensus.multipaxos.roles import Follower, Leader, Role
 from ostraka.consensus.quorum import Quorum
+from ostraka.consensus.shared import failover
 from ostraka.consensus.shared.clock_drift import outlasting
 from ostraka.consensus.shared.replica import BaseReplica
 from ostraka.model.effects import Record
@@ -132,6 +133,7 @@ class Replica(BaseReplica):
         of it.
         """
         self.connected = None
+        self.failover = None
         timeout = self.settings.election_timeout
         if not self.decides:
             timeout *= NONVOTER_TIMEOUT_FACTOR
@@ -142,6 +144,10 @@ class Replica(BaseReplica):
         """Change the role. Requests forwarded to the old leader are reported as lost."""
         self.stop_leading()
         self.pending.follow(leader, self.now)
+        if leader and (orphans := self.pending.orphans) is not None:
+            # A new leader at once proposes the values that it has found. The outcome of others stays unknown, because
+            # a still later leader may find them.
+            orphans.expires = min(orphans.expires, self.now + failover.interval(self))
         self.role = role
         if isinstance(role, Leader):
             self.leading = role

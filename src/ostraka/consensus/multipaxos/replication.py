@@ -38,7 +38,7 @@ from ostraka.consensus.multipaxos.messages import (
 )
 from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader
-from ostraka.consensus.shared import first_election
+from ostraka.consensus.shared import failover, first_election
 from ostraka.consensus.shared.log_recovery import life
 from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp
@@ -257,13 +257,17 @@ def on_saved(replica: Replica, slots: Iterable[Slot]) -> None:
 def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
     """Handle a new or broken connection, on which messages may have been lost.
 
-    A leader sends its values again. A follower reports its forwarded requests as lost.
+    A leader sends its values again. A follower reports its forwarded requests as lost, or begins a failover.
     """
     if isinstance(event, LinkUp):
+        failover.on_link_up(replica)
         first_election.on_link_up(replica, event.peer, partial(membership.promised_by_enough, replica))
     if isinstance(replica.role, Leader):
         if event.peer in replica.role.progress:
             replica.role.progress[event.peer].resend_at = replica.now
+    elif event.peer == replica.leader and isinstance(event, LinkDown) and event.refused:
+        failover.begin(replica, replica.promised.round, replica.members.voters)
+        replica.become(Follower(), 0)
     elif event.peer == replica.leader:  # Requests that were forwarded without a link are lost, too.
         replica.pending.lose_submitted()
 

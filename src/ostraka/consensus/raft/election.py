@@ -19,6 +19,7 @@ from ostraka.consensus.raft.messages import (
 )
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Candidate, Follower, Leader, PreCandidate, Progress
+from ostraka.consensus.shared import failover
 from ostraka.consensus.shared.clock_drift import with_slower_members
 from ostraka.consensus.shared.leadership_transfer import abandon_if_expired
 from ostraka.model.effects import Send
@@ -55,6 +56,9 @@ def check_timeouts(replica: Replica) -> None:
             replica.become(Follower(), 0)
             replica.reset_election_timer()
     elif replica.campaign_at is not None and replica.now >= replica.campaign_at:
+        replica.reset_election_timer()
+        start_pre_vote(replica)
+    elif failover.take_attempt(replica):
         start_pre_vote(replica)
 
 
@@ -87,7 +91,6 @@ def electorate(replica: Replica) -> tuple[NodeId, ...]:
 def start_pre_vote(replica: Replica) -> None:
     """Ask the others whether this replica could win an election, before a new term disturbs them. (Thesis §9.6)"""
     replica.become(PreCandidate({replica.id}), 0)
-    replica.reset_election_timer()
     if replica.quorum({replica.id}):
         campaign(replica)
     else:
@@ -102,6 +105,8 @@ def on_ask_pre_vote(replica: Replica, sender: NodeId, ask: AskPreVote) -> None:
         and not has_live_leader(replica)
         and replica.recovery is None
     )
+    if granted and failover.give_way(replica, sender) and isinstance(replica.role, PreCandidate):
+        replica.become(Follower(), 0)
     replica.send_now((sender,), PreVote(ask.term if granted else replica.term, granted))
 
 
@@ -211,5 +216,4 @@ def on_stood_still(replica: Replica, event: StoodStill) -> None:
     elif isinstance(role, Follower):
         role.last_contact += lasting
         role.grace_used_at = role.last_contact
-    if replica.campaign_at is not None:
-        replica.campaign_at += lasting
+    replica.postpone_election(lasting)

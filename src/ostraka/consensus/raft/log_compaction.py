@@ -122,6 +122,7 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
     replica.saved = max(replica.saved, meta.index)
     replica.commit = max(replica.commit, meta.index)
     replica.delivered = replica.applied = replica.flushed = meta.index
+    replica.pending.note_snapshot()
     later = [configuration for configuration in replica.configurations if configuration[0] > meta.index]
     replica.configurations = [(meta.index, meta.members), *later]
     replica.use_latest_configuration()

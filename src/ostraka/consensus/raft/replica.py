@@ -87,6 +87,7 @@ class Replica(BaseReplica):
     def reset_election_timer(self) -> None:
         """Restart the election timer with a new random timeout. (§5.2)"""
         self.connected = None
+        self.failover = None
         timeout = self.settings.election_timeout
         self.campaign_at = self.now + timeout + roll(self.dice, timeout) if self.may_campaign() else None
 
@@ -110,6 +111,7 @@ class Replica(BaseReplica):
         was_leader = isinstance(self.role, Leader)
         if self.recovery is not None:
             self.recovery.goal, self.recovery.matched = None, 0  # Both values refer to the log of an earlier leader.
+        self.failover = None  # An election is in progress.
         self.become(Follower(), 0, term)
         self.save_hard_state()
         if was_leader:

@@ -24,7 +24,7 @@ from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Append, Appended, End, Term
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader, Progress
-from ostraka.consensus.shared import first_election, log_recovery
+from ostraka.consensus.shared import failover, first_election, log_recovery
 from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp, Loaded
 from ostraka.model.ids import ORIGIN, Index, NodeId, Position
@@ -208,15 +208,19 @@ def is_stale(progress: Progress, rejected: Index) -> bool:
 def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
     """Handle a new or broken connection, on which messages may have been lost.
 
-    A leader probes the follower again. A follower reports its forwarded requests as lost.
+    A leader probes the follower again. A follower reports its forwarded requests as lost, or begins a failover.
     """
     if isinstance(event, LinkUp):
+        failover.on_link_up(replica)
         first_election.on_link_up(replica, event.peer, replica.quorum)
     if isinstance(replica.role, Leader):
         if (progress := replica.role.progress.get(event.peer)) is not None:
             # Don't probe at a compacted entry: the leader would offer a snapshot that the follower may not need.
             progress.probe(progress.next if progress.match < replica.log.base.index else 0)
             progress.reconnected = True
+    elif event.peer == replica.leader and isinstance(event, LinkDown) and event.refused:
+        failover.begin(replica, replica.term, replica.members.voters)
+        replica.become(Follower(), 0)
     elif event.peer == replica.leader:  # Requests that were forwarded without a link are lost, too.
         replica.pending.lose_submitted()
 
@@ -310,6 +314,7 @@ def deliver(replica: Replica, entries: tuple[Entry, ...]) -> None:
     """Give the state machine the next entries, with the tokens of this replica's own requests in them."""
     replica.delivered = entries[-1].index
     replica.effects.append(Commit(entries, replica.pending.match_committed(entries)))
+    replica.pending.resubmit_orphans(entries[-1].epoch, replica.now)
 
 
 def on_loaded(replica: Replica, event: Loaded) -> None:

@@ -13,6 +13,7 @@ from ostraka.consensus.pending_requests import PendingRequests
 from ostraka.consensus.shared.disk_stall import stall_timeout
 from ostraka.consensus.shared.messages import Forward, ForwardChange
 from ostraka.consensus.shared.state import (
+    Failover,
     Leadership,
     LogRecovery,
     MembershipChange,
@@ -24,7 +25,7 @@ from ostraka.model import events
 from ostraka.model.effects import Discarded, Effect, Lost, Record, RoleChanged, Save, Send, Why
 from ostraka.model.engine import Settings, Status
 from ostraka.model.events import Message
-from ostraka.model.ids import Dice, Index, Instant, NodeId, SaveToken
+from ostraka.model.ids import Dice, Duration, Index, Instant, NodeId, SaveToken
 from ostraka.model.requests import Members, SnapshotMeta
 
 
@@ -41,6 +42,7 @@ class BaseReplica:
 
         self.leading: Leadership | None = None  # The replica's role if it leads, otherwise None.
         self.campaign_at: Instant | None = None
+        self.failover: Failover | None = None  # It ends when the election timer is reset.
         # The members connected since the restart, including this one. None: the election timer was reset since then.
         self.connected: set[NodeId] | None = None
         self.peers: frozenset[NodeId] = frozenset()
@@ -119,7 +121,15 @@ class BaseReplica:
             due.append(self.recovery.announce_at)
         if self.leading is None and self.campaign_at is not None:
             due.append(self.campaign_at)
+        if self.failover is not None:
+            due.append(self.failover.attempt_at)
         return due
+
+    def postpone_election(self, by: Duration) -> None:
+        if self.campaign_at is not None:
+            self.campaign_at += by
+        if self.failover is not None:
+            self.failover.attempt_at += by
 
     def stop_leading(self) -> None:
         """If this replica leads, accept no more forwarded requests, and report its membership change as lost."""

@@ -71,6 +71,15 @@ class Transfer:
 
 
 @dataclass(slots=True)
+class Failover:
+    """A follower's attempts to replace a leader whose port has closed. See `failover`."""
+
+    attempt_at: Instant
+    period: Duration  # The time in which each voter has one attempt.
+    attempts_left: int
+
+
+@dataclass(slots=True)
 class LogRecovery:
     """The state of a recovery, from the restart that found the log damaged until the log is durable up to the goal."""
 

@@ -55,6 +55,8 @@ class NetworkFaults:
         # Called for each write of a Python client. Returns the time for which its link to this member stalls.
         self.request_delay: Callable[[], Duration] = lambda: 0
         self.unnoticed_breaks = False  # True: nodes are not always notified when a link breaks or recovers.
+        # Called when a process dies. True: its peers find its port closed. False: they only lose their connections.
+        self.closes_port: Callable[[], bool] = lambda: False
 
 
 class SimulatedNetwork:
@@ -86,13 +88,13 @@ class SimulatedNetwork:
         before = self.rewrite
         self.rewrite = lambda link, frame: [last for each in rewrite(link, frame) for last in before(link, each)]
 
-    def cut(self, links: list[Link]) -> None:
-        """Cut these links: they lose all frames until `heal` is called."""
+    def cut(self, links: list[Link], refused: bool = False, noticed: bool = True) -> None:
+        """Cut these links: they lose all frames until `heal` is called. The options are those of `break_link`."""
         if links:
             self._world.trace.add(Cut, tuple(links))
         self._cut.update(links)
         for link in links:
-            self.break_link(link)
+            self.break_link(link, refused, noticed)
 
     def heal(self, links: Iterable[Link] | None = None) -> None:
         """Restore these links; None: all links."""
@@ -103,20 +105,25 @@ class SimulatedNetwork:
         for link in healed:
             self._connect(link)
 
-    def break_link(self, link: Link) -> None:
-        """Break a connection. All frames in flight are lost."""
+    def break_link(self, link: Link, refused: bool = False, noticed: bool = True) -> None:
+        """Break a connection. All frames in flight are lost.
+
+        `refused`: the sender finds the receiver's port closed. `noticed`: False if the sender is not told.
+        """
         self._breaks[link] = self._breaks.get(link, 0) + 1
-        self._notify(link, up=False)
+        if noticed:
+            self._notify(link, up=False, refused=refused)
         if link not in self._cut:
             self._connect(link)
 
     def died(self, node: NodeId) -> None:
         """Break the connections of a crashed process. Frames in flight may still reach the next process of the node."""
         self._endpoints.pop(node, None)
+        refused = self.faults.closes_port()
         for peer in sorted(self._endpoints):
             if self._dice.getrandbits(1):
                 self._breaks[peer, node] = self._breaks.get((peer, node), 0) + 1
-            self._notify((peer, node), up=False)
+            self._notify((peer, node), up=False, refused=refused and (peer, node) not in self._cut)
 
     def peers_of(self, node: NodeId) -> Set[NodeId]:
         """The peers to which the running process of this node keeps connections."""
@@ -254,7 +261,7 @@ class SimulatedNetwork:
             self._world.counts["an old frame"] += 1
             endpoint.post(lambda receiver: receiver.received(abs(link[0]), frame))
 
-    def _notify(self, link: Link, up: bool) -> None:
+    def _notify(self, link: Link, up: bool, refused: bool = False) -> None:
         """Notify a node, after a delay, that its link is up or down.
 
         With `unnoticed_breaks`, some notifications are lost.
@@ -268,7 +275,7 @@ class SimulatedNetwork:
             if up:
                 receiver.link_up(abs(peer))
             else:
-                receiver.link_down(abs(peer))
+                receiver.link_down(abs(peer), refused)
 
         delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay) + (self.faults.delay if up else 0)
         self._world.at(self._world.now + delay, partial(endpoint.post, notice))

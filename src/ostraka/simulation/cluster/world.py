@@ -29,6 +29,8 @@ from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
 from ostraka.simulation.faults.fault_plan import (
     BYZANTINE_FAULTS,
     COMMON_FAULTS,
+    CONNECTION_FAULTS,
+    FIRST_SEED_WITH_CONNECTION_FAULTS,
     STORAGE_FAULTS,
     PlannedFault,
     as_planned,
@@ -156,6 +158,8 @@ class World:
         kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if self.consensus.can_recover_log else COMMON_FAULTS
         if self.consensus.signs and nodes > 3:
             kinds = (*kinds, *BYZANTINE_FAULTS)
+        if not self.consensus.signs and self.seed >= FIRST_SEED_WITH_CONNECTION_FAULTS:
+            kinds = (*kinds, *CONNECTION_FAULTS)
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
 
     def dice(self, concern: str) -> Random:

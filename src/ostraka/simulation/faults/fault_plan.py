@@ -89,7 +89,20 @@ MIX_FAULTS: Final[tuple[type[Fault], ...]] = (
 )
 """Faults that only the workload `mix` draws."""
 
-FAULTS_BY_NAME: Final = STANDARD_FAULTS | {name_of(kind): kind for kind in (*BYZANTINE_FAULTS, *MIX_FAULTS)}
+CONNECTION_FAULTS: Final[tuple[type[Fault], ...]] = (
+    link_faults.ClosedPorts,
+    link_faults.ClosedConnections,
+    link_faults.RefusedConnections,
+    link_faults.HalfOpenConnections,
+)
+"""Faults that start a failover in Raft and Multi-Paxos, or must not start one."""
+
+FIRST_SEED_WITH_CONNECTION_FAULTS: Final = 10_000
+"""Lower seeds don't draw these faults, because tests, mutants and labs rely on their runs."""
+
+FAULTS_BY_NAME: Final = STANDARD_FAULTS | {
+    name_of(kind): kind for kind in (*CONNECTION_FAULTS, *BYZANTINE_FAULTS, *MIX_FAULTS)
+}
 """All faults by command-line name."""
 
 _ACCEPTED: Final = FAULTS_BY_NAME | {

@@ -1,11 +1,11 @@
-"""Faults of single network links: flapping, delays, lags, low capacity and replays."""
+"""Faults of single network links: flapping, delays, lags, low capacity, replays, and failing connections."""
 
 from __future__ import annotations
 
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 
 if TYPE_CHECKING:
@@ -82,3 +82,59 @@ class Replays(Fault):
 
     def end(self, world: World) -> None:
         world.network.faults.replay_permille = 0
+
+
+class ClosedPorts(Fault):
+    name = "the port of a dead process refuses connections"
+
+    def begin(self, world: World) -> None:
+        world.network.faults.closes_port = lambda: roll(self._dice, 3) < self.strength and self.occurs()
+
+
+class ConnectionFault(RecurringFault):
+    """A fault of the connections of one member, which is the leader in most cases."""
+
+    mean_interval = 900 * MILLISECOND
+
+    def inject(self, world: World) -> None:
+        leaders = [node for node in world.nodes if world.leads(node)]
+        node = self._pick(leaders if leaders and roll(self._dice, 3) else world.nodes)
+        if peers := [peer for peer in world.nodes if peer != node]:
+            self.disconnect(world, node, peers)
+
+    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+        raise NotImplementedError
+
+    def _reconnect(self, world: World, node: NodeId, peer: NodeId, within: Duration) -> None:
+        lasting = self._between(MILLISECOND, within)
+        world.at(world.now + lasting, partial(world.network.heal, [(node, peer), (peer, node)]))
+
+
+class ClosedConnections(ConnectionFault):
+    name = "a proxy before a member's port restarts, so the member must call the others"
+
+    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+        for peer in peers:
+            world.network.cut([(peer, node)], refused=True)
+            world.network.cut([(node, peer)])
+            self._reconnect(world, node, peer, within=4 * MILLISECOND)
+
+
+class RefusedConnections(ConnectionFault):
+    name = "two living members refuse each other's connections"
+
+    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+        peer = self._pick(peers)
+        world.network.cut([(node, peer), (peer, node)], refused=True)
+        self._reconnect(world, node, peer, within=300 * MILLISECOND)
+
+
+class HalfOpenConnections(ConnectionFault):
+    name = "a connection ends, and only one of its members notices"
+
+    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+        peer = self._pick(peers)
+        unaware = self._pick([node, peer])
+        for link in ((node, peer), (peer, node)):
+            world.network.cut([link], noticed=link[0] != unaware)
+        self._reconnect(world, node, peer, within=300 * MILLISECOND)

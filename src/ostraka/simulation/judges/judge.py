@@ -20,6 +20,7 @@ from ostraka.simulation.judges.raft import RaftJudge
 from ostraka.simulation.judges.replay import Replay, is_same_outcome
 
 if TYPE_CHECKING:
+    from ostraka.simulation.cluster.computer import Process
     from ostraka.simulation.cluster.world import World
 
 
@@ -91,6 +92,7 @@ class Judge:
         self._applied: Final[dict[NodeId, Index]] = {}  # The last entry that each running process has executed.
         # The first digest of the state after each compared entry, with the node that computed it.
         self._digests: Final[dict[Index, tuple[NodeId, bytes]]] = {}
+        self._last_leader: Process | None = None
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
         self._engine_judge: Final = ENGINE_JUDGES.get(engine, GenericJudge)(world)
         # Called with the node after each of its turns.
@@ -224,6 +226,9 @@ class Judge:
             world.counts["an election"] += 1
             if world.workload.under_way():
                 world.counts["an election under load"] += 1
+            if self._last_leader is not None and self._last_leader.alive:
+                world.counts["an election although the leader lives"] += 1
+            self._last_leader = world.members[node].computer.process
 
     def _has_recovered(self, node: NodeId) -> bool:
         """True once, when a damaged node has recovered. After the loss of its table, it opens its keyspaces late."""

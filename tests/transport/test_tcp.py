@@ -587,7 +587,7 @@ def test_a_refused_connection_is_closed_after_a_delay() -> None:
 @pytest.mark.parametrize("ending", [1, 2])
 @pytest.mark.parametrize("is_release", [False, True])
 def test_a_closed_port_is_reported_unless_its_member_would_not_call_back(ending, is_release, monkeypatch):
-    monkeypatch.setattr(tcp, "MAX_REPORT_DELAY", TIMEOUT)
+    monkeypatch.setattr("ostraka.transport.tcp.MAX_REPORT_DELAY", TIMEOUT)
 
     async def scene() -> None:
         async with pair() as (one, first, two, second):
@@ -605,7 +605,7 @@ def test_a_closed_port_is_reported_unless_its_member_would_not_call_back(ending,
 @pytest.mark.parametrize("closed_port", [None, 1, 2])
 def test_both_members_call_after_a_break_and_keep_one_connection(closed_port, monkeypatch):
     """With a closed port, as behind a failed proxy, only its own member's call succeeds. Otherwise the calls cross."""
-    monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 2 * TIMEOUT)
+    monkeypatch.setattr("ostraka.transport.tcp.CONNECT_BACK_DELAY", 2 * TIMEOUT)
 
     async def scene() -> None:
         async with pair() as (one, first, two, second):

@@ -70,3 +70,8 @@ def test_a_hello_that_does_not_match_is_refused_with_the_reason() -> None:
 
 def test_a_message_of_an_older_version_can_be_decoded() -> None:
     assert wire.decode_frame(bytes.fromhex("930101920705")) == wire.decode_frame(wire.encode_message(1, Ping(5)))
+
+
+def test_the_hello_of_a_release_promises_no_redial() -> None:
+    hello = wire.decode_hello(bytes.fromhex("9ca76f737472616b610101ccc102ccd2a47261667400a000c2c2"))
+    assert (hello, hello.redials) == (HELLO, False)

@@ -58,9 +58,9 @@ def test_a_voter_tries_again_if_the_others_notice_late(engine):
     s = scene(engine)
     s.crash(1)
     s.refuse(1, 2)
-    s.advance(120)
+    s.advance(80)
     s.refuse(1, 3)
-    s.advance(10)
+    s.advance(50)
     assert s.role(2) == "leader"
 
 
@@ -117,6 +117,15 @@ def test_a_leader_behind_a_failed_proxy_has_time_to_call(engine):
     s.tell(1, LinkUp(2), LinkUp(3))
     s.advance(1000)
     assert (s.role(1), s.term(1)) == ("leader", 1)
+
+
+def test_a_voter_without_a_link_gets_no_support_while_the_leader_calls_the_other(engine):
+    s = scene(engine)
+    s.refuse(1, 2)
+    s.advance(55)
+    s.refuse(1, 3)
+    s.advance(20)
+    assert (s.role(2), s.term(2)) == ("pre-candidate", 1)
 
 
 def test_a_follower_that_stood_still_waits_longer_for_the_call(engine):

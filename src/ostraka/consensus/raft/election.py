@@ -33,7 +33,7 @@ def has_live_leader(replica: Replica) -> bool:
     If this replica leads, the answer is True: a leader checks its quorum in `check_timeouts`.
     """
     role = replica.role
-    if isinstance(role, Leader):
+    if isinstance(role, Leader) or failover.expects_call(replica):
         return True
     return (
         isinstance(role, Follower)

@@ -34,8 +34,13 @@ def begin(replica: BaseReplica, epoch: int, voters: Sequence[NodeId]) -> None:
     order, step = sorted(set(voters) - {replica.leader}), interval(replica)
     if replica.id in order and replica.campaign_at is not None:
         first = replica.now + (CALL_BACK_INTERVALS + order.index(replica.id)) * step
-        replica.failover = Failover(first, len(order) * step, MAX_ATTEMPTS)
+        replica.failover = Failover(first, len(order) * step, MAX_ATTEMPTS, trusts_until=replica.now + step)
     replica.pending.orphan_submitted(epoch, replica.now + OUTCOME_INTERVALS * step)
+
+
+def expects_call(replica: BaseReplica) -> bool:
+    """Return whether it is too early to support a voter that has lost the leader before this one."""
+    return replica.failover is not None and replica.now < replica.failover.trusts_until
 
 
 def on_link_up(replica: BaseReplica) -> None:

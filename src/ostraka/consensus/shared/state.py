@@ -77,6 +77,7 @@ class Failover:
     attempt_at: Instant
     period: Duration  # The time in which each voter has one attempt.
     attempts_left: int
+    trusts_until: Instant  # Until then, the leader still counts as alive.
 
 
 @dataclass(slots=True)

@@ -64,6 +64,7 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
+from ostraka.server.process.resources import background_threads, block_cache_bytes
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.process.version import BUILD_NAME
 from ostraka.server.rpc.member import Member
@@ -270,6 +271,8 @@ class Server:
             self._metrics.observe_sync,
             memtable=min(MEMTABLE_BYTES, disk_space.volume_bytes(self.config.data_dir) // MEMTABLES_PER_VOLUME),
             max_open_files=files,
+            cache_size=block_cache_bytes(),
+            threads=background_threads(),
         )
         try:
             return make()

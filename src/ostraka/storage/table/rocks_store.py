@@ -115,6 +115,7 @@ class RocksStore(RocksReader):
         cache_size: int = 64 << 20,
         memtable: int = MEMTABLE_BYTES,
         max_open_files: int = 512,
+        threads: int = 2,
     ) -> None:
         """Open the database in `path`, or create it. Raises Corruption, NewerFormat, StorageError."""
         self._post: Final = post
@@ -133,6 +134,8 @@ class RocksStore(RocksReader):
         self._cache: Final = new_cache(cache_size)
         self._cache_size: Final = cache_size
         common, history, index_log = tuned(self._cache, memtable, max_open_files)
+        if memtable >= MEMTABLE_BYTES:  # A small volume has no room for several compactions at once.
+            common.set_max_background_jobs(threads)
         # Compactions begin after the first flush, so that clients are served sooner after a start. But on a small
         # volume, which has smaller memtables, they begin at once, because they free space.
         self._delays_compactions = exists and memtable >= MEMTABLE_BYTES

@@ -1,0 +1,37 @@
+"""The cores and the memory of this process, and RocksDB's share of them. Limits of containers need cgroup v2."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+CGROUP: Final = Path("/sys/fs/cgroup")  # In a container, this is the container's own group.
+DEFAULT_CACHE_BYTES: Final = 64 << 20
+MIN_CACHE_BYTES: Final = 16 << 20
+MAX_CACHE_BYTES: Final = 1 << 30
+MIN_THREADS: Final = 2  # One for flushes, and one for compactions.
+MAX_THREADS: Final = 6
+
+
+def block_cache_bytes(cgroup: Path = CGROUP) -> int:
+    """A sixteenth of the container's memory limit. Without a limit, the memory may belong to other programs."""
+    limit = _read_limit(cgroup / "memory.max")
+    return min(max(limit[0] // 16, MIN_CACHE_BYTES), MAX_CACHE_BYTES) if limit else DEFAULT_CACHE_BYTES
+
+
+def background_threads(cgroup: Path = CGROUP) -> int:
+    """Half of the cores that this process may use."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    if limit := _read_limit(cgroup / "cpu.max"):
+        quota, period = limit
+        cores = min(cores, quota // period)
+    return min(max(cores // 2, MIN_THREADS), MAX_THREADS)
+
+
+def _read_limit(path: Path) -> list[int]:
+    """The numbers in a file of a cgroup. Empty if the file is missing, or says `max`."""
+    try:
+        return [int(word) for word in path.read_text().split()]
+    except (OSError, ValueError):
+        return []

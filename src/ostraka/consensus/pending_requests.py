@@ -124,7 +124,6 @@ class PendingRequests:
     held: dict[int, PendingBatch] = field(default_factory=dict)  # Batches that wait for a leader, by number.
     # Batches that were given to the leader, by number.
     submitted: dict[int, PendingBatch] = field(default_factory=dict)
-    orphans: Orphans | None = None
     hold_until: Instant = 0  # No batch is given to the leader before this time: leadership is being transferred.
     last_number: int = 0  # The highest number of a batch or membership change.
     own_bytes: int = 0  # Total size of the held and the submitted batches.
@@ -135,6 +134,7 @@ class PendingRequests:
     last_read_number: int = 0
     read_retry_at: Instant | None = None  # The time of the next read request; None: as soon as a leader is known.
     stopped: bool = False  # The replica has stopped for good.
+    orphans: Orphans | None = None
 
     def timeouts(self, count: int) -> Duration:
         return count * self.settings.election_timeout

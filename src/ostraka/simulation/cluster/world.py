@@ -27,15 +27,11 @@ from ostraka.simulation.cluster.member import ClusterConfig, SimulatedMember, pe
 from ostraka.simulation.cluster.network import SimulatedNetwork
 from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
 from ostraka.simulation.faults.fault_plan import (
-    BYZANTINE_FAULTS,
-    COMMON_FAULTS,
-    CONNECTION_FAULTS,
-    FIRST_SEED_WITH_CONNECTION_FAULTS,
-    STORAGE_FAULTS,
     PlannedFault,
     as_planned,
     create_faults,
     draw_faults,
+    drawable_faults,
     min_nodes,
 )
 from ostraka.simulation.faults.faults import Drift, Fault, MemberChanges
@@ -155,11 +151,7 @@ class World:
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
-        kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if self.consensus.can_recover_log else COMMON_FAULTS
-        if self.consensus.signs and nodes > 3:
-            kinds = (*kinds, *BYZANTINE_FAULTS)
-        if not self.consensus.signs and self.seed >= FIRST_SEED_WITH_CONNECTION_FAULTS:
-            kinds = (*kinds, *CONNECTION_FAULTS)
+        kinds = drawable_faults(self.consensus, nodes, self.seed)
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
 
     def dice(self, concern: str) -> Random:

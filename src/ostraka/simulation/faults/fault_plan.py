@@ -120,6 +120,16 @@ def parse_fault(text: str) -> PlannedFault:
     return PlannedFault(_ACCEPTED[found[1]], int(found[2] or MAX_STRENGTH), occurrences)
 
 
+def drawable_faults(consensus: Consensus, nodes: int, seed: int) -> tuple[type[Fault], ...]:
+    """The kinds of faults that a run may draw."""
+    kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if consensus.can_recover_log else COMMON_FAULTS
+    if consensus.signs and nodes > 3:
+        kinds = (*kinds, *BYZANTINE_FAULTS)
+    if not consensus.signs and seed >= FIRST_SEED_WITH_CONNECTION_FAULTS:
+        kinds = (*kinds, *CONNECTION_FAULTS)
+    return kinds
+
+
 def draw_faults(dice: Callable[[str], Dice], kinds: Sequence[type[Fault]]) -> list[PlannedFault]:
     """Draw a random subset of these kinds of faults, and a strength for each. `dice` is `World.dice`."""
     drawn = [(kind, dice(f"whether {dice_name(kind)}")) for kind in kinds]

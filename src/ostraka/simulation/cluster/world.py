@@ -85,6 +85,7 @@ class World:
     """One run of a simulated cluster. `run` executes it."""
 
     make_application: MakeApplication | None = None  # Set by workloads with replicated objects.
+    trusts_clocks: bool  # True: correctness depends on clocks, so no fault makes a clock jump.
     crash_again_permille = 0  # Share of restarted processes that soon crash again.
 
     def __init__(
@@ -142,8 +143,7 @@ class World:
         self.network.on_send = self.judge.sent
         self.workload: Final = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
         self._staged: Final = self.workload if isinstance(self.workload, StagedWorkload) else None
-        # True: correctness depends on clocks, so no fault makes a clock jump.
-        self.trusts_clocks: Final = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
+        self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
         self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes

@@ -24,6 +24,14 @@ def test_each_payment_is_executed_once(engine, nodes):
     assert len(world.workload.paid) > 10
 
 
+def test_a_cluster_with_an_older_member_refuses_commits_with_a_known_outcome():
+    world = World(1, workload=Paying, nodes=3, faults=[])
+    world.members[world.nodes[0]].version = 11
+    world.workload.client_faults = ()
+    world.run(3 * SECOND)
+    assert len(world.workload.refused) >= 3 and not world.workload.pairs(b"paid/")
+
+
 def test_indexes_and_rows_agree(monkeypatch):
     monkeypatch.setattr(indexes, "STEP_ROWS", 2)
     world = World(1, workload=Indexing, nodes=3, faults=FAULTS)

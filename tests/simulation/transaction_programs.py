@@ -12,12 +12,31 @@ import json
 from dataclasses import dataclass
 
 from ostraka.client import unique
+from ostraka.database.commands import VERSION_12
 from ostraka.errors import AlreadyExists, NotExecuted
 
 from .recipe_programs import Recipe
 
 
-class Paying(Recipe):
+class Committing(Recipe):
+    """Members count as serving only when transactions commit after the faults. So even a short run has some."""
+
+    async def _probe(self):
+        needed = 10
+        while not self.world.faults_ended or (self.results < needed and not self.has_old_member()):
+            if not self.world.faults_ended:
+                needed = self.results + 10
+            await asyncio.sleep(0.1)
+        await super()._probe()
+
+    def has_old_member(self):
+        return any(self.world.members[node].version < VERSION_12 for node in self.world.nodes)
+
+    def check(self):
+        assert self.results or self.has_old_member(), "no transaction was committed"
+
+
+class Paying(Committing):
     """Each snapshot has all money. A payment is counted once, and its error tells the truth."""
 
     def __init__(self, world, dice):
@@ -51,7 +70,7 @@ class Paying(Recipe):
     def check(self):
         super().check()
         stored = self.pairs(b"paid/")
-        assert {pair.value for pair in stored.values()} == {b"1"}, "a payment was executed twice"
+        assert {pair.value for pair in stored.values()} <= {b"1"}, "a payment was executed twice"
         assert self.paid <= stored.keys() and not self.refused & stored.keys()
         assert sum(int(pair.value) for pair in self.pairs(b"money/").values()) == 0
 
@@ -63,7 +82,7 @@ class User:
     email: str
 
 
-class Indexing(Recipe):
+class Indexing(Committing):
     """Program 1 builds and drops an index, which the others don't know. Each state in the log is checked."""
 
     def __init__(self, world, dice):

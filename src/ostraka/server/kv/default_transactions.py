@@ -13,7 +13,7 @@ from ostraka.database.error_messages import NO_TRANSACTIONS_YET
 from ostraka.server.kv.default import propose_write, request_of
 from ostraka.server.kv.reservations import Reservations
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import execute, wait_for_version
+from ostraka.server.rpc.commands import execute
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Result, Steps, Wait
 from ostraka.translation.refusals import NO_SPACE, Refusal
@@ -36,39 +36,31 @@ class DefaultTransactions:
         self._reservations: Final = reservations
         self._has_version = member.group.byzantine  # PBFT clusters stay at version 1.
 
-    def commit(self, rpc: Rpc, command: CommitTransaction, number: int) -> Steps[Result] | None:
+    def commit(self, rpc: Rpc, command: CommitTransaction, number: int) -> None:
         """Propose a commit in the caller's session. `number`: the request's number there, if it came on a stream."""
         is_streamed = rpc.call.head.path == _RUN
         request = request_of(rpc, command)
         if not request.client or (is_streamed and number < 1):
             raise CallRefused(NO_SESSION)
-        if self._is_too_early():
-            return self._commit_later(rpc, command, number)
+        self._require_version()
         if needs_space(command) and self._member.lacks_space(rpc.call, rpc.size):
             raise CallRefused(NO_SPACE)
         if is_streamed:
             request = replace(request, number=number, acked=number - 1)
         propose_write(rpc, self._reservations, command, request, CommitDone)
-        return None
-
-    def _commit_later(self, rpc: Rpc, command: CommitTransaction, number: int) -> Steps[Result]:
-        yield from wait_for_version(rpc, self._is_too_early)
-        if self._is_too_early():
-            raise CallRefused(NO_TRANSACTIONS_YET)
-        self.commit(rpc, command, number)
-        return None
 
     def reserve(self, rpc: Rpc, command: ReserveKeys) -> Steps[Result]:
         """Propose a reservation, and answer when it is granted or has expired."""
-        if self._is_too_early():
-            return NO_TRANSACTIONS_YET
+        self._require_version()
         done = yield from execute(rpc, command)
         if isinstance(done, Failure):
             return done
         yield Wait(partial(self._reservations.when_granted, command), has_timeout=False)
         return reserve_response(self._member.packer)
 
-    def _is_too_early(self) -> bool:
+    def _require_version(self) -> None:
+        """Refuse at once, with an error that clients retry. After a wait here, they could not know the outcome."""
         if not self._has_version:
             self._has_version = self._member.read(ReadStatus()).cluster_version >= VERSION_12
-        return not self._has_version
+            if not self._has_version:
+                raise CallRefused(NO_TRANSACTIONS_YET, error="NotExecuted")

@@ -96,7 +96,8 @@ class Transactions:
         if rpc.keyspace is None:
             parsed = etcd.CommitRequest.FromString(message)
             _check_commit(parsed)
-            return self._default.commit(rpc, commit_of(parsed), parsed.number)
+            self._default.commit(rpc, commit_of(parsed), parsed.number)
+            return None
         ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
         _check_commit(ask)
         _check_keys(ask.reads, ask.writes)

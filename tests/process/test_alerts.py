@@ -270,8 +270,11 @@ def test_alerts_fire_only_for_slow_disks_and_networks_and_a_full_quota(
 
             before = read(cluster)
             value = os.urandom(960_000)  # A put that does not fit is refused, so the first one must almost fill it.
-            assert [fails(client, value) for _ in range(2)] == [False, True]
-            assert firing(before, read(cluster), tmp_path) - SLOW == {
+            client.put("key", value)
+            full = read(cluster)  # An hour of growth, and then one without: the space must be low for ten minutes.
+            while_growing = firing(before, full, tmp_path)
+            assert fails(client, value)
+            assert (while_growing | firing(full, read(cluster), tmp_path)) - SLOW == {
                 "etcdHighNumberOfFailedGRPCRequests",
                 "etcdDatabaseQuotaLowSpace",
                 "etcdExcessiveDatabaseGrowth",

@@ -78,16 +78,15 @@ fix: install
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
+# The tables of docs/performance.md, in about 16 minutes after the builds. The scripts' defaults measure longer.
 bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
-	$(COMPILED)/bin/python benchmarks/run.py
-	$(BIN)/python benchmarks/engines.py
-	$(BIN)/python benchmarks/clients.py
-	$(COMPILED)/bin/python benchmarks/transactions.py
-	$(COMPILED)/bin/python benchmarks/ledger.py
-	$(BIN)/python -m pip install --quiet oxidedb && $(BIN)/python benchmarks/oxidedb_transactions.py
-	$(COMPILED)/bin/python benchmarks/consistency.py
-	$(COMPILED)/bin/python benchmarks/buckets.py
-	$(COMPILED)/bin/python benchmarks/convergence.py
+	$(COMPILED)/bin/python benchmarks/run.py --rounds 3 --seconds 1.5 --slices 3 --uncompiled-rows put-1,put-64,get-64
+	$(COMPILED)/bin/python benchmarks/transactions.py --rounds 3 --seconds 1.5 --touched 2 --contention low
+	$(COMPILED)/bin/python benchmarks/raft_figures.py --only elections --kills 4
+	$(COMPILED)/bin/python benchmarks/engines.py --only load --nodes 3 --callers 64 --rounds 2 --seconds 2
+	$(COMPILED)/bin/python benchmarks/consistency.py --rounds 3 --seconds 1
+	$(COMPILED)/bin/python benchmarks/buckets.py --rounds 2 --seconds 1
+	$(COMPILED)/bin/python benchmarks/clients.py --server ostraka --rounds 3 --seconds 0.5
 
 # The differential test's million requests take about half an hour on two cores that are free.
 soak: install

@@ -46,6 +46,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=float, default=3.0, help="measured time of a row (3)")
     parser.add_argument("--rounds", type=int, default=3, help="how often each row is measured; medians are shown (3)")
+    parser.add_argument("--server", choices=("etcd", "ostraka"), help="only this one")
     parser.add_argument("--drive", nargs=4, metavar=("CLIENT", "ENDPOINT", "OPERATION", "CALLERS"), help="be one row")
     options = parser.parse_args()
     if options.drive is not None:
@@ -58,7 +59,8 @@ def main() -> int:
         f"{os.getloadavg()[0]:.1f}\n"
     )
     for name, command in servers().items():
-        print(table(name, measure(command, options.seconds, options.rounds)))
+        if options.server in (None, name.split()[0]):
+            print(table(name, measure(command, options.seconds, options.rounds)))
     return 0
 
 

@@ -22,7 +22,6 @@ from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 
 NODES = 3
 READY_WITHIN = 30.0
-STOPS_WITHIN = 10.0
 PORT_ATTEMPTS = 3
 LOG_TAIL_LINES = 25
 UNVERIFIED = ssl._create_unverified_context()  # For generated certificates.
@@ -137,13 +136,8 @@ class Cluster:
                 time.sleep(0.1)
 
     def _stop(self) -> None:
-        """Ask all nodes to stop, wait for them, and kill the sessions of those that remain."""
+        """Kill the nodes. Their data are not needed, and etcd's leader would wait seven seconds for a successor."""
         for node in self.nodes:
-            node.process.terminate()
-        give_up = time.monotonic() + STOPS_WITHIN
-        for node in self.nodes:
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                node.process.wait(timeout=max(0.0, give_up - time.monotonic()))
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(node.process.pid, signal.SIGKILL)
             node.process.wait()

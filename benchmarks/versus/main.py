@@ -113,6 +113,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--slices", type=positive_int, default=6, help="slices that --seconds is split into (6)")
     parser.add_argument("--warmup", type=positive, default=0.1, help="seconds of load before each slice (0.1)")
     parser.add_argument("--rows", type=parse_rows, default=ROWS, help="such as put-1,txn-64: what N callers do")
+    parser.add_argument("--uncompiled-rows", type=parse_rows, help="measure the uncompiled Ostraka only in these rows")
     parser.add_argument("--members", type=positive_int, default=3, help="nodes of each system (3)")
     parser.add_argument("--value", type=positive_int, default=VALUE_BYTES, help=f"bytes in a value ({VALUE_BYTES})")
     parser.add_argument("--keys", type=positive_int, help=f"number of keys ({KEYS:,}; fewer if values are large)")
@@ -227,9 +228,11 @@ def measure_all(
     settings = dict.fromkeys(row.setting for row in options.rows)
     for round_, setting in product(range(1, options.rounds + 1), settings):
         progress(f"round {round_} of {options.rounds}: starting the clusters{setting and f' with {setting}'}")
+        rows = [row for row in options.rows if row.setting == setting]
+        needed = [system for system in systems if any(takes_part(system, row, options) for row in rows)]
         with ExitStack() as stack:
             running = []
-            for system in systems if round_ % 2 else reversed(systems):
+            for system in needed if round_ % 2 else reversed(needed):
                 cluster = stack.enter_context(Cluster(with_setting(system, setting), directory, options.members))
                 ready = prepare(cluster, setting, driver)
                 ready.fill(cluster.nodes)
@@ -239,9 +242,13 @@ def measure_all(
                     progress(checks[-1])
                 await_idle(cluster.nodes, IDLE_CHECK_SECONDS)
                 running.append((cluster, ready))
-            for row in options.rows:
-                if row.setting == setting:
-                    yield from measure_row(row, round_, options.slices, running)
+            for row in rows:
+                if chosen := [each for each in running if takes_part(each[0].system, row, options)]:
+                    yield from measure_row(row, round_, options.slices, chosen)
+
+
+def takes_part(system: System, row: Row, options: argparse.Namespace) -> bool:
+    return system.name != SOURCE or row in (options.uncompiled_rows or options.rows)
 
 
 def measure_row(row: Row, round_: int, slices: int, running: Sequence[tuple[Cluster, Driver]]) -> list[Sample]:

@@ -21,7 +21,7 @@ from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Batch, Entry, Kind, Request, pack
 from ostraka.node.group import KEYSPACE_CACHE_BYTES
 from ostraka.sharding.commands import Decide, Outcome, OwnedRange, TxnId, decode_reply, encode
-from ostraka.sharding.ledger import Ledger
+from ostraka.sharding.groups.ledger import Ledger
 from ostraka.storage.table.rocks_store import RocksStore
 
 GROUP = 3  # The only data group.

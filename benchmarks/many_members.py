@@ -32,9 +32,9 @@ from ostraka.model.requests import Batch, Entry, Kind, Request, pack
 from ostraka.node.group import KEYSPACE_CACHE_BYTES
 from ostraka.sharding.commands import Decide, Execute, KeyRange, OwnedRange, Resolve, TxnId, decode_reply, encode
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.ledger import Ledger
+from ostraka.sharding.groups.ledger import Ledger
+from ostraka.sharding.groups.shard import Shard
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.shard import Shard
 from ostraka.sharding.steps import Ask, Pause, Propose, Start, Work
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore

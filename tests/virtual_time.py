@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from ostraka.client import calls, channel, lease
+from ostraka.client import lease
 from ostraka.client.bft import gateway, quorum_calls
+from ostraka.client.connections import calls, channel
 from ostraka.model.ids import SECOND
 
 DELIVERY_TIME = 0.001  # Real seconds in which the kernel surely delivers the data that was sent.

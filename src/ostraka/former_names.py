@@ -16,6 +16,13 @@ MODULES: Final = {
     "ostraka.checkers.witness": "ostraka.checkers.search.witness",
     "ostraka.checkers.written_once": "ostraka.checkers.search.written_once",
     "ostraka.client.claims": "ostraka.client.locks",
+    "ostraka.client.calls": "ostraka.client.connections.calls",
+    "ostraka.client.channel": "ostraka.client.connections.channel",
+    "ostraka.client.credentials": "ostraka.client.connections.credentials",
+    "ostraka.client.endpoints": "ostraka.client.connections.endpoints",
+    "ostraka.client.login": "ostraka.client.connections.login",
+    "ostraka.client.outcomes": "ostraka.client.connections.outcomes",
+    "ostraka.client.tls": "ostraka.client.connections.tls",
     "ostraka.client.gateway": "ostraka.client.bft.gateway",
     "ostraka.client.hearing": "ostraka.client.bft.quorum_watches",
     "ostraka.client.recipes": "ostraka.client.bft.recipes",
@@ -71,11 +78,13 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "believed": "highest_confirmed",
     },
     "ostraka.client.blocking": {"AnyClaim": "AnyQueuedKey", "Claim": "QueuedKey", "KVTwin": "AnyKV"},
-    "ostraka.client.calls": {
+    "ostraka.client.connections.calls": {
         **_RETRY_PAUSES, "Asked": "StreamCall", "SHORTEST_ATTEMPT": "MIN_ATTEMPT_TIMEOUT", "Source": "StreamSource",
     },
-    "ostraka.client.channel": {"ANSWER": "PING_TIMEOUT", "FAREWELL": "CLOSE_TIMEOUT", "SILENCE": "PING_AFTER"},
-    "ostraka.client.endpoints": {
+    "ostraka.client.connections.channel": {
+        "ANSWER": "PING_TIMEOUT", "FAREWELL": "CLOSE_TIMEOUT", "SILENCE": "PING_AFTER",
+    },
+    "ostraka.client.connections.endpoints": {
         **_RETRY_PAUSES, "CONNECTS_WITHIN": "CONNECT_TIMEOUT", "Endpoint.ill": "report_failure",
         "Endpoint.rests_until": "retry_at", "Endpoint.well": "report_success",
     },
@@ -84,7 +93,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "AsyncClaim": "AsyncQueuedKey", "AsyncQueuedKey.claim": "wait_until_owner", "PAUSE": "RETRY_PAUSE",
     },
     "ostraka.client.operations": {"Value_": "ValueData"},
-    "ostraka.client.outcomes": {"passing": "is_retryable"},
+    "ostraka.client.connections.outcomes": {"passing": "is_retryable"},
     "ostraka.client.session": {"Series": "ClusterSession", "WINDOW": "REQUEST_WINDOW"},
     "ostraka.client.threads": {"Twin": "BlockingWrapper"},
     "ostraka.client.watch": {**_RETRY_PAUSES, "BUFFER": "MAX_BUFFERED_BYTES"},

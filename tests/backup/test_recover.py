@@ -17,6 +17,7 @@ from ostraka.backup.export import backup, read_state
 from ostraka.backup.new_directory import write_directory
 from ostraka.backup.recovery.survivors import Recovered, read_survivor
 from ostraka.cli.__main__ import main
+from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import (
     COMMAND_VERSION,
     ClusterVersion,
@@ -34,7 +35,6 @@ from ostraka.database.commands import (
 )
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.rows.table import MvccTable
-from ostraka.database.users import ReadAuth
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.snapshots.state_location import Descriptor

@@ -12,6 +12,7 @@ from ostraka.backup.contents import newest_pairs, open_backup, summary
 from ostraka.backup.export import MemberState, backup, change_row, read_state, with_digest
 from ostraka.backup.restore import fill
 from ostraka.cli.__main__ import main
+from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import (
     COMMAND_VERSION,
     AuthEnable,
@@ -36,7 +37,6 @@ from ostraka.database.commands import (
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.mvcc import encode_change_id
 from ostraka.database.state import STATE_KEY, decode_state
-from ostraka.database.users import ReadAuth
 from ostraka.errors import StorageError
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.process.config import ServerConfig

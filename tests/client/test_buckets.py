@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, BucketSession, calls
+from ostraka.client import AsyncClient, BucketSession
 from ostraka.client.buckets import CHANGE, AsyncBucket, AsyncCounter, Quorums, plain
+from ostraka.client.connections import calls
 from ostraka.errors import Refused, TooFewReplicas, Unavailable
 
 from .scripted import Server

@@ -13,8 +13,9 @@ import sys
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, Client, channel
-from ostraka.client.endpoints import parse_endpoint
+from ostraka.client import AsyncClient, Client
+from ostraka.client.connections import channel
+from ostraka.client.connections.endpoints import parse_endpoint
 from ostraka.errors import FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Overloaded, Unavailable
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka import errors
-from ostraka.client.outcomes import error_of, is_retryable
+from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.database.error_messages import NO_KEYSPACES_YET
 from ostraka.errors import NotExecuted, NotLeader, OutcomeUnknown, Overloaded, Refused
 from ostraka.transport.http2.client import Outcome

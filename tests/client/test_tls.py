@@ -12,9 +12,9 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
-from ostraka.client.channel import Channel
-from ostraka.client.endpoints import Endpoint, parse_endpoint
-from ostraka.client.tls import Tls
+from ostraka.client.connections.channel import Channel
+from ostraka.client.connections.endpoints import Endpoint, parse_endpoint
+from ostraka.client.connections.tls import Tls
 from ostraka.errors import ConfigurationError, NotExecuted, TlsError
 from ostraka.harness.cluster import HOST, Cluster, free_ports
 from tests.certificates import DAY, Authority

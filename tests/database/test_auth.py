@@ -12,13 +12,13 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages as errors
-from ostraka.database import tokens
-from ostraka.database.auth import AuthState
+from ostraka.database.access import tokens
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.tokens import token_digest
+from ostraka.database.access.users import NOBODY, Caller, ReadAuth, Role, Token, User
 from ostraka.database.digest import TrackedTable, digest_of
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.machine import Database
-from ostraka.database.tokens import token_digest
-from ostraka.database.users import NOBODY, Caller, ReadAuth, Role, Token, User
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.replay import Replay

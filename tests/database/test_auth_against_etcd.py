@@ -10,8 +10,8 @@ import pytest
 
 from ostraka.api.services import METHODS
 from ostraka.database import commands as c
-from ostraka.database.auth import AuthState
-from ostraka.database.users import NOBODY, Caller, ReadAuth
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.simulation.judges.reference import malformed, plain
 from ostraka.simulation.workloads.permissions import draw_auth_command
 

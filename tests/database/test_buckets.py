@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.database import buckets, error_messages
 from ostraka.database import commands as c
+from ostraka.database import error_messages
+from ostraka.database.cluster import buckets
 from ostraka.database.machine import Database
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 

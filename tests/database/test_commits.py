@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages, results
-from ostraka.database.users import ReadAuth
+from ostraka.database.access.users import ReadAuth
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.reference import Reference, plain
 

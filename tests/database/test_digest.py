@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ostraka.database import commands as c
-from ostraka.database import digest, members
+from ostraka.database import digest
+from ostraka.database.cluster import members
 from ostraka.database.digest import digest_of
 from ostraka.database.machine import Database
 from ostraka.model.pieces import decode_pieces, digest_of_sum, row_hash

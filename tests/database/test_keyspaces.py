@@ -7,10 +7,10 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages
-from ostraka.database.keyspaces import MAX_GROUPS, MAX_SPLITS
+from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster.keyspaces import MAX_GROUPS, MAX_SPLITS
+from ostraka.database.cluster.names import KEYSPACE_ROWS
 from ostraka.database.machine import Database
-from ostraka.database.names import KEYSPACE_ROWS
-from ostraka.database.users import ReadAuth
 from ostraka.errors import NewerFormat
 
 from .dict_table import DictTable

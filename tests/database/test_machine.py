@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages
-from ostraka.database.alarms import MAX_ALARMS, AlarmKind
+from ostraka.database.cluster.alarms import MAX_ALARMS, AlarmKind
 from ostraka.database.digest import digest_of
 from ostraka.database.machine import Database
 from ostraka.database.state import STATE_KEY, DatabaseState

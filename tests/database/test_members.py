@@ -6,8 +6,8 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages
+from ostraka.database.cluster.members import MemberAddress, MembershipStatus, signer_id
 from ostraka.database.machine import Database
-from ostraka.database.members import MemberAddress, MembershipStatus, signer_id
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack
 
 from .dict_table import DictTable

@@ -9,8 +9,8 @@ import pytest
 
 from ostraka.checkers.watch import Request, Response, check
 from ostraka.database import commands as c
-from ostraka.database import watch_index
-from ostraka.database.watch_index import EmptyRangeError, Interval, WatchIndex, interval_of
+from ostraka.database.watches import watch_index
+from ostraka.database.watches.watch_index import EmptyRangeError, Interval, WatchIndex, interval_of
 from ostraka.model import requests
 
 from .watched_database import RecordedWatcher, RecordingSink, WatchedDatabase, events_of

@@ -9,8 +9,8 @@ import msgspec
 
 from ostraka.checkers.watch import Event, Pair, Request, Response, Watch
 from ostraka.database import commands as c
-from ostraka.database.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
-from ostraka.database.watch_index import interval_of
+from ostraka.database.watches.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
+from ostraka.database.watches.watch_index import interval_of
 from ostraka.model.machine import Change
 
 from .dict_table import DictTable

@@ -8,14 +8,14 @@ import random
 import pytest
 
 from ostraka.database.commands import DeleteRange, Put, Txn
-from ostraka.database.watch import EventFilter, Watcher, Watchers, WatchLimits
-from ostraka.database.watch_index import interval_of
+from ostraka.database.watches.watch import EventFilter, Watcher, Watchers, WatchLimits
+from ostraka.database.watches.watch_index import interval_of
 from ostraka.errors import Refused
 from ostraka.model.ids import SECOND
 from ostraka.node.keyspaces import change_feed
 from ostraka.node.keyspaces.change_feed import ChangeFeed
-from ostraka.sharding import shard
 from ostraka.sharding.commands import BeginMove, Drop, Prepare, Split, TxnId, Write
+from ostraka.sharding.groups import shard
 from ostraka.sharding.steps import Propose
 from tests.database.dict_table import DictTable
 from tests.node.small_cluster import Cluster

@@ -6,6 +6,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.database.access.tokens import token_digest
 from ostraka.database.commands import (
     Failure,
     ForServer,
@@ -16,7 +17,6 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.commands import Put as PutCommand
-from ostraka.database.tokens import token_digest
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request

@@ -10,7 +10,7 @@ from ostraka import errors
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
 from ostraka.buckets.requests import Changed, Found, Session
-from ostraka.client.outcomes import error_of
+from ostraka.client.connections.outcomes import error_of
 from ostraka.database.commands import ClusterVersion, CreateBucket, InitialMembers, encode
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.requests import Request

@@ -10,7 +10,7 @@ import pytest
 import ostraka
 from ostraka.api import etcd, json_mapping
 from ostraka.api.services import METHODS
-from ostraka.database.watch import Watchers
+from ostraka.database.watches.watch import Watchers
 from ostraka.errors import StorageError
 from ostraka.harness.cluster import free_ports
 from ostraka.server.services.locks.queue_index import QueueOrder

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from ostraka.cli.serve.auth_token import read_auth_token
 from ostraka.cli.serve.settings import Setting
-from ostraka.database.users import Caller
+from ostraka.database.access.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.jwt_tokens import JwtTokens

@@ -15,7 +15,8 @@ from ostraka.model.requests import Members, Request
 from ostraka.server.rpc import large_requests
 from ostraka.server.rpc.options import OPENING_CHECK_INTERVAL
 from ostraka.server.rpc.router import MAX_OPENING_CHECKS, port_router
-from ostraka.sharding import read_memory, shard
+from ostraka.sharding import read_memory
+from ostraka.sharding.groups import shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerConnection

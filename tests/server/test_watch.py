@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database.commands import Compact, DeleteRange, Put, Txn, encode
-from ostraka.database.watch import WatchLimits
+from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request

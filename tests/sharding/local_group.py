@@ -20,8 +20,8 @@ from ostraka.sharding.commands import (
     decode_reply,
     encode,
 )
-from ostraka.sharding.ledger import Ledger, LedgerShard
-from ostraka.sharding.shard import Shard
+from ostraka.sharding.groups.ledger import Ledger, LedgerShard
+from ostraka.sharding.groups.shard import Shard
 from tests.database.dict_table import DictTable
 from tests.database.local_database import entry
 

@@ -25,7 +25,6 @@ from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.txn import execute, txn_error
 from ostraka.errors import Conflict, FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Refused, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.sharding import shard
 from ostraka.sharding.commands import (
     Abort,
     BeginMove,
@@ -44,6 +43,7 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.groups import shard
 from ostraka.sharding.steps import Ask, Propose
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace

@@ -32,7 +32,7 @@ from ostraka.sharding.commands import (
     Sweep,
     Swept,
 )
-from ostraka.sharding.ledger import DIFFERENT_OWNERS, RANGE_CHANGED, RECENT_OWNER, UNKNOWN_GROUP
+from ostraka.sharding.groups.ledger import DIFFERENT_OWNERS, RANGE_CHANGED, RECENT_OWNER, UNKNOWN_GROUP
 
 from .local_group import LocalGroup, key, make_ledger_shard, prepare, txn
 

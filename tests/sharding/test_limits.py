@@ -15,7 +15,7 @@ from ostraka.database.error_messages import RESULTS_TOO_LARGE, TOO_MANY_REQUESTS
 from ostraka.errors import Overloaded, Refused
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Change
-from ostraka.sharding import balancing, overlay, read_memory, shard, sorted_keys
+from ostraka.sharding import balancing, read_memory
 from ostraka.sharding.commands import (
     OMITTED,
     Busy,
@@ -30,10 +30,11 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.locks import Locks, contains, overlap
-from ostraka.sharding.overlay import DELETION_TOO_LARGE
+from ostraka.sharding.groups import overlay, shard, sorted_keys
+from ostraka.sharding.groups.locks import Locks, contains, overlap
+from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE
+from ostraka.sharding.groups.rows import PreparedTxn
 from ostraka.sharding.reads import RANGE_TOO_LARGE
-from ostraka.sharding.rows import PreparedTxn
 from tests.database.dict_table import DictTable
 
 from .local_group import LocalGroup, make_ledger_shard, txn

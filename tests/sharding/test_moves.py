@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from ostraka.database.commands import Put, Range
 from ostraka.errors import Conflict, Refused
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.sharding import range_copy
 from ostraka.sharding.commands import (
     Adopt,
     BeginMove,
@@ -31,6 +30,7 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
+from ostraka.sharding.groups import range_copy
 from ostraka.sharding.moves import Moves, _missing_commands
 from ostraka.sharding.steps import Propose, Start
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace

@@ -30,8 +30,8 @@ from ostraka.sharding.commands import (
     StillPrepared,
     TooLate,
 )
-from ostraka.sharding.holdings import EARLIER_COPY
-from ostraka.sharding.shard import INVALID_COPY, Shard
+from ostraka.sharding.groups.holdings import EARLIER_COPY
+from ostraka.sharding.groups.shard import INVALID_COPY, Shard
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 

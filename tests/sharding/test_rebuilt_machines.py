@@ -88,7 +88,7 @@ def ledger_shard_command(dice: Random, now: int) -> c.Command:
 )
 @pytest.mark.parametrize("seed", range(10))
 def test_a_machine_that_is_rebuilt_from_its_table_behaves_the_same(make_machine, command, seed, monkeypatch):
-    monkeypatch.setattr("ostraka.sharding.machine.RECENT_ROWS", 4)
+    monkeypatch.setattr("ostraka.sharding.groups.machine.RECENT_ROWS", 4)
     dice = Random(seed)
     table, other = DictTable(), DictTable()
     machine, rebuilt = make_machine(table), make_machine(other)

@@ -7,7 +7,6 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.database import error_messages
 from ostraka.database.etcd_enums import CompareTarget, SortOrder, SortTarget
-from ostraka.sharding import shard as shards
 from ostraka.sharding.commands import (
     ABORTED,
     UNDECIDED_REVISION,
@@ -30,7 +29,8 @@ from ostraka.sharding.commands import (
     TooLate,
     Write,
 )
-from ostraka.sharding.execution import NO_LEASES, with_revision
+from ostraka.sharding.groups import shard as shards
+from ostraka.sharding.groups.execution import NO_LEASES, with_revision
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 

@@ -40,9 +40,9 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.ledger import Ledger, LedgerShard
-from ostraka.sharding.locks import overlap
-from ostraka.sharding.shard import Shard
+from ostraka.sharding.groups.ledger import Ledger, LedgerShard
+from ostraka.sharding.groups.locks import overlap
+from ostraka.sharding.groups.shard import Shard
 from ostraka.sharding.steps import Applied, Ask, Pause, Propose, ReadIndex, Released, Start, Together, Wait
 from tests.database.dict_table import DictTable
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.client import calls
+from ostraka.client.connections import calls
 from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.world import SeedFailed, World

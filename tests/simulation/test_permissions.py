@@ -13,7 +13,8 @@ from collections.abc import Callable
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.database import auth, machine
+from ostraka.database import machine
+from ostraka.database.access import auth
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes

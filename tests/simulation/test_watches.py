@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from ostraka.database import commands, machine, mvcc
-from ostraka.database import watch as watching
-from ostraka.database.watch import ChangeBatch, Watcher, Watchers
-from ostraka.database.watch_index import WatchedRange
+from ostraka.database.watches import watch as watching
+from ostraka.database.watches.watch import ChangeBatch, Watcher, Watchers
+from ostraka.database.watches.watch_index import WatchedRange
 from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Fault, Partitions

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from tests.certificates import Authority
 
-from ostraka.client.tls import Tls, tls_fault
+from ostraka.client.connections.tls import Tls, tls_fault
 from ostraka.errors import ConfigurationError
 from ostraka.transport import pem
 from ostraka.transport.self_signed import with_generated_certificate

@@ -24,7 +24,7 @@ from ostraka.backup.bbolt import Buckets, Row
 from ostraka.backup.low_priority import lower_priority, paced
 from ostraka.backup.users import auth_rows, role_rows, user_rows
 from ostraka.database import lease, mvcc
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import KeyValue
 from ostraka.database.digest import TrackedTable
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state

@@ -26,8 +26,8 @@ from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
 from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
 from ostraka.sharding.commands import OwnedRange, Timestamp
+from ostraka.sharding.groups.rows import ShardState
 from ostraka.sharding.routing import owner_at
-from ostraka.sharding.rows import ShardState
 from ostraka.storage.read_only import ReadOnlyStore
 
 _BUCKETS: Final = (b"alarm", b"auth", b"authRoles", b"authUsers", b"cluster")

@@ -22,7 +22,7 @@ from ostraka.backup.contents import changes
 from ostraka.backup.revisions import first_bump
 from ostraka.backup.users import restore_users
 from ostraka.database import compaction, lease, mvcc
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import COMMAND_VERSION, KeyValue
 from ostraka.database.digest import TrackedTable
 from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState

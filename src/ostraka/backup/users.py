@@ -8,9 +8,9 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile, Row
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import Role, User
 from ostraka.database.commands import Permission
-from ostraka.database.users import Role, User
 from ostraka.errors import Corruption
 
 ENABLED: Final = b"authEnabled"

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ostraka.client import Client
+from ostraka.client.connections.login import Login
+from ostraka.client.connections.tls import Tls
 from ostraka.client.environment import VARIABLES, option
-from ostraka.client.login import Login
-from ostraka.client.tls import Tls
 
 KEY_OPTIONS: Final = ("--key", "--cert-key")
 SECRET_OPTIONS: Final = ("--user", "--password", "--new-user-password", "--auth-jwt-token")

@@ -22,8 +22,8 @@ from ostraka.cli.connection import (
 from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
 from ostraka.cli.serve.settings import duration_argument, quotes_error
 from ostraka.client import Client
-from ostraka.client.channel import Metadata
-from ostraka.client.endpoints import parse_endpoint
+from ostraka.client.connections.channel import Metadata
+from ostraka.client.connections.endpoints import parse_endpoint
 from ostraka.client.environment import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self, overload
 
 from ostraka.api import etcd
 from ostraka.client import environment, results
-from ostraka.client.calls import Calls
-from ostraka.client.endpoints import UNIX, Endpoints, parse_endpoint
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.endpoints import UNIX, Endpoints, parse_endpoint
+from ostraka.client.connections.login import Login
+from ostraka.client.connections.tls import Tls
 from ostraka.client.kv import AsyncKV
 from ostraka.client.lease import AsyncLease
 from ostraka.client.levels import Level
 from ostraka.client.locks import AsyncElection, AsyncLock
-from ostraka.client.login import Login
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.session import AsyncSession
-from ostraka.client.tls import Tls
 from ostraka.client.transactions import Answer, Arguments, AsyncFunction, AsyncTransaction, Attempts, CommitSessions
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict, OstrakaError
@@ -31,9 +31,9 @@ from ostraka.model.consistency import Consistency
 
 if TYPE_CHECKING:
     from ostraka.client.buckets import AsyncBucket, BucketSession
-    from ostraka.client.channel import Metadata
     from ostraka.client.collections.asynchronous import AsyncCollection, Unique
     from ostraka.client.collections.row_types import Names, Row
+    from ostraka.client.connections.channel import Metadata
 
 MEMBERS: Final = "/etcdserverpb.Cluster/MemberList"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"

@@ -11,11 +11,11 @@ from typing import BinaryIO, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
-from ostraka.client.calls import Calls
-from ostraka.client.channel import Metadata
-from ostraka.client.endpoints import Endpoint
-from ostraka.client.login import Tokens, explain
-from ostraka.client.outcomes import error_of
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.channel import Metadata
+from ostraka.client.connections.endpoints import Endpoint
+from ostraka.client.connections.login import Tokens, explain
+from ostraka.client.connections.outcomes import error_of
 from ostraka.errors import NotExecuted, Refused
 from ostraka.files import WholeFile
 from ostraka.transport.http2.client import Outcome

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from ostraka.api import etcd
-from ostraka.client.calls import (
+from ostraka.client.connections.calls import (
     BUCKET_CHANGE,
     FIRST_RETRY_PAUSE,
     MAX_RETRY_PAUSE,

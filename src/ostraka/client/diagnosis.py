@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from ostraka.api import etcd
 from ostraka.client.blocking import Client
-from ostraka.client.endpoints import UNIX, parse_endpoint
+from ostraka.client.connections.endpoints import UNIX, parse_endpoint
 from ostraka.errors import OstrakaError, PermissionDenied, TlsError, Unauthenticated
 from ostraka.transport.http2 import PREFACE, frames
 

@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 
 from ostraka.api import etcd
 from ostraka.client import results
-from ostraka.client.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
+from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
 from ostraka.client.lease import check_ttl, grant_unrenewed
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, BoundTxn, Delete, Get, Key, Put, Txn, ValueData, as_bytes

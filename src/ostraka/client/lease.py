@@ -19,8 +19,8 @@ from collections.abc import Callable
 from typing import Final, Self
 
 from ostraka.api import etcd
-from ostraka.client.calls import KEEP_ALIVE, Calls, secrets
-from ostraka.client.outcomes import after_effect
+from ostraka.client.connections.calls import KEEP_ALIVE, Calls, secrets
+from ostraka.client.connections.outcomes import after_effect
 from ostraka.errors import LeaseExists, LeaseNotFound, NoSpace, NotOwner, OstrakaError, OutcomeUnknown, TimedOut
 
 GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"

@@ -10,7 +10,7 @@ from ostraka.model.durations import parse_duration
 from ostraka.model.ids import SECOND
 
 if TYPE_CHECKING:
-    from ostraka.client.channel import Metadata
+    from ostraka.client.connections.channel import Metadata
 
 
 class Level:

@@ -25,11 +25,11 @@ from typing import Any, Final, Self
 import msgspec
 
 from ostraka.client import results
-from ostraka.client.calls import Calls
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.outcomes import after_effect, is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.kv import RANGE, TXN
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss
 from ostraka.client.operations import CreateRevision, Delete, Get, Key, ModRevision, Put, Txn, as_bytes
-from ostraka.client.outcomes import after_effect, is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.results import KeyValue, Order, RangeResult, SortBy, TxnResult
 from ostraka.client.watch import AsyncWatch, Event, _mark_retrieved, create_request
 from ostraka.errors import EventsLost, Interrupted, NotExecuted, NotOwner, OstrakaError, OutcomeUnknown

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import Any, Final, Self
 
 from ostraka.api import etcd
-from ostraka.client.calls import Calls, secrets
+from ostraka.client.connections.calls import Calls, secrets
 from ostraka.client.kv import AsyncKV
 from ostraka.client.levels import Level
 from ostraka.errors import NotSupported, SessionExpired

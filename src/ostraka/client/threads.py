@@ -20,7 +20,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
-from ostraka.client.calls import forked
+from ostraka.client.connections.calls import forked
 from ostraka.errors import NotExecuted
 
 Arguments = ParamSpec("Arguments")

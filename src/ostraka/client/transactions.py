@@ -19,7 +19,7 @@ from operator import attrgetter
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar
 
 from ostraka.api import etcd
-from ostraka.client.calls import UNCOUNTED, Calls, secrets
+from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV
 from ostraka.client.lease import grant_unrenewed
 from ostraka.client.levels import Level

@@ -22,10 +22,10 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.client import results
-from ostraka.client.calls import Calls, StreamCall
-from ostraka.client.login import Tokens, explain
+from ostraka.client.connections.calls import Calls, StreamCall
+from ostraka.client.connections.login import Tokens, explain
+from ostraka.client.connections.outcomes import error_of, is_retryable, refusal_of
 from ostraka.client.operations import Key, span
-from ostraka.client.outcomes import error_of, is_retryable, refusal_of
 from ostraka.client.results import KeyValue
 from ostraka.errors import (
     EventsLost,

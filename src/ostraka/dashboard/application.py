@@ -24,10 +24,10 @@ from starlette.types import ASGIApp
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, results
+from ostraka.client.connections.endpoints import parse_endpoint
+from ostraka.client.connections.tls import Tls
 from ostraka.client.diagnosis import Access, Finding, diagnose, fetch
-from ostraka.client.endpoints import parse_endpoint
 from ostraka.client.results import Status
-from ostraka.client.tls import Tls
 from ostraka.dashboard.files import headers, make_page
 from ostraka.dashboard.measurements import Measurements, read_status
 from ostraka.dashboard.tree import LevelRequest, Refused, Tree

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 if TYPE_CHECKING:
-    from ostraka.database.members import MemberAddress
+    from ostraka.database.cluster.members import MemberAddress
 
 from ostraka.database.etcd_enums import CompareResult, CompareTarget, PermissionKind, SortOrder, SortTarget
 from ostraka.model.buckets import Bucket, Ring, ValueType

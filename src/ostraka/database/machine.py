@@ -15,9 +15,11 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from ostraka.database import buckets, commits, compaction, error_messages, keyspaces, lease, members, mvcc, results, txn
-from ostraka.database.alarms import AlarmKind, Alarms
-from ostraka.database.auth import AuthState
+from ostraka.database import commits, compaction, error_messages, lease, mvcc, results, txn
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import NOBODY, Caller, ReadAuth
+from ostraka.database.cluster import buckets, keyspaces, members
+from ostraka.database.cluster.alarms import AlarmKind, Alarms
 from ostraka.database.commands import (
     COMMAND_VERSION,
     RELEASED_VERSIONS,
@@ -113,7 +115,6 @@ from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
 from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState, decode_state
-from ostraka.database.users import NOBODY, Caller, ReadAuth
 from ostraka.errors import NewerFormat, unreleased_format
 from ostraka.model.ids import SECOND, ClusterTime, NodeId
 from ostraka.model.machine import Application, Change, Outcome, Table

@@ -21,9 +21,9 @@ import msgspec
 
 from ostraka.api.services import METHODS
 from ostraka.client import AsyncClient, Client, buckets
-from ostraka.client.calls import READS, Ended
-from ostraka.client.channel import Metadata
-from ostraka.client.outcomes import error_of
+from ostraka.client.connections.calls import READS, Ended
+from ostraka.client.connections.channel import Metadata
+from ostraka.client.connections.outcomes import error_of
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import commands, txn
 from ostraka.errors import NotExecuted

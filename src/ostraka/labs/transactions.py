@@ -10,9 +10,10 @@ from unittest.mock import patch
 from ostraka.labs.accounts import ACCOUNTS, Accounts
 from ostraka.labs.lesson import READY, Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.ids import MILLISECOND, NodeId
-from ostraka.sharding import recovery, shard
+from ostraka.sharding import recovery
 from ostraka.sharding.coordinator import Committed, Coordinator
-from ostraka.sharding.ledger import Ledger
+from ostraka.sharding.groups import shard
+from ostraka.sharding.groups.ledger import Ledger
 from ostraka.sharding.steps import Work
 from ostraka.simulation.tools.trace import Sink
 

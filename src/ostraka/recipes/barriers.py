@@ -13,9 +13,9 @@ import asyncio
 from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
+from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.locks import AsyncQueuedKey, is_key_of, time_limit, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
-from ostraka.client.outcomes import after_effect
 from ostraka.errors import NotOwner, OstrakaError, Refused
 from ostraka.recipes.base import WAIT_TIMEOUT
 from ostraka.recipes.clients import async_client

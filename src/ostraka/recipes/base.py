@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from ostraka.client import AsyncClient, Txn, TxnResult
-from ostraka.client.calls import Calls
-from ostraka.client.outcomes import is_temporary
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.outcomes import is_temporary
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import SECOND
 

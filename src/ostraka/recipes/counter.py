@@ -13,9 +13,9 @@ import secrets
 from typing import Final
 
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue, ModRevision, Put, Txn, Version
+from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
-from ostraka.client.outcomes import after_effect
 from ostraka.errors import EventsLost, OutcomeUnknown
 from ostraka.recipes.base import WAIT_TIMEOUT, commit
 from ostraka.recipes.clients import async_client

@@ -17,9 +17,9 @@ from typing import Final, Self
 import msgspec
 
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue
+from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
-from ostraka.client.outcomes import is_temporary
 from ostraka.errors import Compacted, EventsLost, OstrakaError
 from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT
 from ostraka.recipes.clients import async_client

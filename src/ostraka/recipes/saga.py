@@ -35,7 +35,7 @@ from ostraka.client import (
     Transaction,
     Value,
 )
-from ostraka.client.outcomes import after_effect, is_temporary
+from ostraka.client.connections.outcomes import after_effect, is_temporary
 from ostraka.errors import (
     ConfigurationError,
     Interrupted,

@@ -173,7 +173,7 @@ class RaiseClock(Command, frozen=True, tag=90):
 class RequirePermissions(Command, frozen=True, tag=9):
     """Refuse all transactions whose permissions were checked at an older version of users and roles.
 
-    Reply: `Done`. `version`: see `database.auth.AuthState.version`.
+    Reply: `Done`. `version`: see `database.access.auth.AuthState.version`.
     """
 
     version: Unsigned

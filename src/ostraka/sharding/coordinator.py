@@ -35,7 +35,7 @@ from ostraka.database.mvcc import OPEN_END
 from ostraka.database.txn import is_read_only
 from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown, Overloaded, Refused, TimedOut
 from ostraka.model.ids import GroupId, Index, NodeId
-from ostraka.sharding import overlay, reads
+from ostraka.sharding import reads
 from ostraka.sharding.balancing import Balancer
 from ostraka.sharding.cleanup import Cleanup, compact
 from ostraka.sharding.commands import (
@@ -73,9 +73,11 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.evaluation import Evaluation
-from ostraka.sharding.execution import LIMIT_ERRORS, is_plain, with_revision
+from ostraka.sharding.groups import overlay
+from ostraka.sharding.groups.execution import LIMIT_ERRORS, is_plain, with_revision
+from ostraka.sharding.groups.locks import is_one_key, merged, range_of
+from ostraka.sharding.groups.sorted_keys import SortedKeys
 from ostraka.sharding.key_queues import KeyQueues
-from ostraka.sharding.locks import is_one_key, merged, range_of
 from ostraka.sharding.moves import Moves
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
@@ -89,7 +91,6 @@ from ostraka.sharding.reads import (
 )
 from ostraka.sharding.recovery import propose, recover, wait_for_holder
 from ostraka.sharding.routing import owner_of_all, parts_by_owner
-from ostraka.sharding.sorted_keys import SortedKeys
 from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Together, Work
 
 T = TypeVar("T")

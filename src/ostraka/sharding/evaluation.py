@@ -20,9 +20,9 @@ from ostraka.database.mvcc import OPEN_END, append_change
 from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import KeyRange, Snapshot, Write
-from ostraka.sharding.execution import as_txn, execute, is_plain, response_to
-from ostraka.sharding.locks import merged, overlap
-from ostraka.sharding.overlay import DELETION_TOO_LARGE, Overlay
+from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to
+from ostraka.sharding.groups.locks import merged, overlap
+from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE, read_snapshot
 from ostraka.sharding.routing import keys_of, parts_of

@@ -42,7 +42,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     VersionPage,
 )
-from ostraka.sharding.holdings import EARLIER_COPY, READABLE
+from ostraka.sharding.groups.holdings import EARLIER_COPY, READABLE
 from ostraka.sharding.reads import MOVE_PAUSE, READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, recover
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work

@@ -38,7 +38,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     TxnId,
 )
-from ostraka.sharding.locks import range_of
+from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share, size_of
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, propose
 from ostraka.sharding.routing import pieces_of

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 from ostraka.database.commands import Compare, DeleteRange, Operation, Put, Range, Txn
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import KeyRange, OwnedRange, Timestamp
-from ostraka.sharding.locks import merged, range_of
+from ostraka.sharding.groups.locks import merged, range_of
 
 Item = TypeVar("Item")
 

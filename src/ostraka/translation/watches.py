@@ -6,7 +6,7 @@ from collections.abc import Container
 from typing import Any, Final
 
 from ostraka.api.packing import CANCELED, CREATED, pack_watch_id, varint
-from ostraka.database.watch_index import EmptyRangeError, interval_of
+from ostraka.database.watches.watch_index import EmptyRangeError, interval_of
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 

@@ -21,8 +21,9 @@ from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_a
 from ostraka.backup.restore import PartialCommits, raise_revision
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
-from ostraka.database.alarms import Alarms
+from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
+from ostraka.database.cluster.alarms import Alarms
 from ostraka.database.commands import (
     Keyspace,
     KnownBuckets,
@@ -36,7 +37,6 @@ from ostraka.database.digest import TrackedTable
 from ostraka.database.machine import Database
 from ostraka.database.rows.table import MvccTable
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
-from ostraka.database.users import ReadAuth
 from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, ClusterTime, GroupId, Index, NodeId
 from ostraka.model.machine import Table

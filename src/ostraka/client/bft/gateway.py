@@ -18,8 +18,8 @@ from ostraka.api.services import METHODS
 from ostraka.client.bft.quorum_calls import TRANSLATIONS, QuorumCalls
 from ostraka.client.bft.quorum_watches import QuorumWatch
 from ostraka.client.bft.recipes import Recipes, parsed
-from ostraka.client.calls import KEEP_ALIVE
-from ostraka.client.channel import now
+from ostraka.client.connections.calls import KEEP_ALIVE
+from ostraka.client.connections.channel import now
 from ostraka.client.transactions import COMMIT, RESERVE
 from ostraka.client.watch import WATCH
 from ostraka.errors import NotExecuted, OstrakaError

@@ -26,11 +26,11 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.api.services import METHODS, SIGNED_EXECUTE
 from ostraka.client.bft.quorum_watches import MemberWatch, QuorumWatch
-from ostraka.client.calls import MIN_ATTEMPT_TIMEOUT, Calls, StreamSource, observed
-from ostraka.client.channel import Metadata, now
-from ostraka.client.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.calls import MIN_ATTEMPT_TIMEOUT, Calls, StreamSource, observed
+from ostraka.client.connections.channel import Metadata, now
+from ostraka.client.connections.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.outcomes import error_of
 from ostraka.client.levels import Level
-from ostraka.client.outcomes import error_of
 from ostraka.client.session import ClusterSession
 from ostraka.client.transactions import COMMIT, RESERVE
 from ostraka.client.watch import WATCH

@@ -26,7 +26,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.packing import CANCELED, CREATED, pack_watch_id, split_watch_response, varint
 from ostraka.api.services import SIGNED_WATCH
-from ostraka.client.endpoints import Endpoint
+from ostraka.client.connections.endpoints import Endpoint
 from ostraka.client.kv import RANGE
 from ostraka.client.operations import Get
 from ostraka.errors import OstrakaError

@@ -15,11 +15,11 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.client.bft.quorum_calls import QuorumCalls
+from ostraka.client.connections.outcomes import is_retryable
 from ostraka.client.kv import RANGE
 from ostraka.client.lease import GRANT, AsyncLease
 from ostraka.client.locks import RETRY_PAUSE, AsyncQueuedKey
 from ostraka.client.operations import Get
-from ostraka.client.outcomes import is_retryable
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
 from ostraka.client.watch import AsyncWatch, Event, create_request
 from ostraka.errors import EventsLost, Lost, OstrakaError, Refused

@@ -21,7 +21,7 @@ from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
 from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
 from ostraka.buckets.ring_changes import completed, followed, leave
-from ostraka.database.buckets import size_error
+from ostraka.database.cluster.buckets import size_error
 from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,

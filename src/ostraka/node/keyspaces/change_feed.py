@@ -22,7 +22,7 @@ from typing import Final
 
 from ostraka.database.commands import HistoryPage, Keyspace, KeyValue, Range, ReadHistory
 from ostraka.database.mvcc import UNREAD
-from ostraka.database.watch import memory_size
+from ostraka.database.watches.watch import memory_size
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
@@ -41,7 +41,7 @@ from ostraka.sharding.commands import (
     Snapshot,
     Timestamp,
 )
-from ostraka.sharding.holdings import READABLE
+from ostraka.sharding.groups.holdings import READABLE
 from ostraka.sharding.routing import owner_of
 
 MAX_WAITING_BYTES = 16 << 20

@@ -21,7 +21,9 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster.keyspaces import unknown
 from ostraka.database.commands import (
     COMMAND_VERSION,
     CreateKeyspace,
@@ -37,8 +39,6 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
-from ostraka.database.keyspaces import unknown
-from ostraka.database.users import ReadAuth
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
@@ -61,11 +61,11 @@ from ostraka.sharding.commands import (
     Timestamp,
 )
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.ledger import Ledger, LedgerShard
+from ostraka.sharding.groups.ledger import Ledger, LedgerShard
+from ostraka.sharding.groups.shard import Shard
 from ostraka.sharding.permissions import close, require
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.routing import owner_of
-from ostraka.sharding.shard import Shard
 from ostraka.sharding.steps import Work
 
 T = TypeVar("T")

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from ostraka.database import error_messages
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.commands import (
     ClientCommand,
     Command,
@@ -31,7 +32,6 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.machine import REPEATED_AFTER_LOGIN
-from ostraka.database.users import NOBODY, Caller, ReadAuth
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
@@ -117,7 +117,7 @@ class AccessControl:
     def read_refusal_now(
         self, caller: Caller, key: bytes, range_end: bytes = b"", keyspace: str = ""
     ) -> Refusal | None:
-        """As `read_refusal`, for a caller that was identified before. `keyspace`: see `database.auth`."""
+        """As `read_refusal`, for a caller that was identified before. `keyspace`: see `database.access.auth`."""
         user = self.state.user(caller.user) if self.enabled and caller.password is not None else None
         if user is not None and user.password != caller.password:
             return INVALID_TOKEN

@@ -14,8 +14,8 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
+from ostraka.database.access.users import Caller
 from ostraka.database.error_messages import USER_EMPTY
-from ostraka.database.users import Caller
 from ostraka.server.auth.access import AccessControl, refusal_of
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.server import ServerCall

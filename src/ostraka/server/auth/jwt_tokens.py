@@ -17,8 +17,8 @@ from typing import Any, Final
 import jwt
 from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
-from ostraka.database.auth import AuthState
-from ostraka.database.users import Caller
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import JwtSettings

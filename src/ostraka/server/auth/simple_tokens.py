@@ -14,10 +14,10 @@ import secrets
 from string import ascii_letters
 from typing import Final
 
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.tokens import token_digest
+from ostraka.database.access.users import Caller
 from ostraka.database.commands import TokenRenew, encode
-from ostraka.database.tokens import token_digest
-from ostraka.database.users import Caller
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import parse_qs
 
-from ostraka.database.alarms import AlarmKind
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.errors import Corruption, OstrakaError
 from ostraka.model.ids import SECOND

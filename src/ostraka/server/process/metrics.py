@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector
 from ostraka import __version__
 from ostraka.api.services import METHODS
 from ostraka.consensus.quorum import faulty
-from ostraka.database.alarms import AlarmKind
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.database.lease import CountLeases, LeaseCounts
 from ostraka.model.ids import SECOND, NodeId

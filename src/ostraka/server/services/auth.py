@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.database import commands, error_messages
-from ostraka.database.auth import ROOT, ROOT_PERMISSION, AuthState
+from ostraka.database.access.auth import ROOT, ROOT_PERMISSION, AuthState
+from ostraka.database.access.tokens import token_digest
+from ostraka.database.access.users import Caller
 from ostraka.database.commands import Command, Failure, Permission, ReadStatus
-from ostraka.database.tokens import token_digest
-from ostraka.database.users import Caller
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST

@@ -18,7 +18,8 @@ from ostraka.buckets.causality import Seen
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.requests import BucketRequest, Change, Changed, Found, Get, Scan, Scanned, Session
 from ostraka.buckets.ring_changes import drop, join, leave
-from ostraka.database.buckets import not_found, quorum_error
+from ostraka.database.access.users import Caller
+from ostraka.database.cluster.buckets import not_found, quorum_error
 from ostraka.database.commands import (
     VERSION_11,
     BucketCreated,
@@ -34,7 +35,6 @@ from ostraka.database.commands import (
     ReadStatus,
 )
 from ostraka.database.error_messages import NO_BUCKETS_WITH_PBFT, NO_BUCKETS_YET
-from ostraka.database.users import Caller
 from ostraka.errors import Conflict, NoSpace, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration

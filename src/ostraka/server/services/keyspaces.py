@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
-from ostraka.database.alarms import AlarmKind
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,

@@ -17,7 +17,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
 from ostraka.database.commands import Command, ReserveKeys, decode_command
-from ostraka.database.watch import ChangeBatch, Watcher
+from ostraka.database.watches.watch import ChangeBatch, Watcher
 from ostraka.errors import PermissionDenied
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 from zlib import crc32
 
-from ostraka.database.alarms import AlarmKind
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     VERSION_11,
     Command,

@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ostraka.database.alarms import AlarmKind
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep, encode
 from ostraka.errors import OstrakaError, Overloaded, StorageError
 from ostraka.model.ids import SECOND, Duration, Instant

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import DueLeaseList, LeaseExpire, ListDueLeases, TokenExpire, encode
-from ostraka.database.users import ReadAuth
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import MILLISECOND, ClusterTime, Duration, Index, Instant
 from ostraka.model.requests import Request

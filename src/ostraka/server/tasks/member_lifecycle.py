@@ -16,6 +16,7 @@ import msgspec
 from ostraka.backup.revisions import next_revision
 from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
 from ostraka.database import error_messages
+from ostraka.database.cluster.members import MemberAddress, MembershipStatus
 from ostraka.database.commands import (
     COMMAND_VERSION,
     VERSION_11,
@@ -39,7 +40,6 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.commands import KnownMembers as Known
-from ostraka.database.members import MemberAddress, MembershipStatus
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Duration, NodeId

@@ -283,7 +283,7 @@ class _Socket:
 
 
 class _Secrets:
-    """Replaces the module `secrets`, and `secrets` of `ostraka.client.calls`."""
+    """Replaces the module `secrets`, and `secrets` of `ostraka.client.connections.calls`."""
 
     def __init__(self, dice: Random) -> None:
         self.randbits: Final = dice.getrandbits

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from ostraka.database.cluster.members import signer_id
 from ostraka.database.commands import AddMember, encode
-from ostraka.database.members import signer_id
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members, Request

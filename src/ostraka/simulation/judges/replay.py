@@ -14,8 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.database import commands, error_messages, txn
+from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.mvcc import UNREAD
-from ostraka.database.users import NOBODY, Caller
 from ostraka.model.ids import Index
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry, Request, unpack

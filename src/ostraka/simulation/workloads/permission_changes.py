@@ -8,9 +8,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import AuthDisable, AuthEnable, Command, ForUser, RoleAdd, UserAdd, UserGrantRole, encode
-from ostraka.database.users import ReadAuth
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request

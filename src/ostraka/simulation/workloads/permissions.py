@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages
-from ostraka.database.auth import AuthState
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.etcd_enums import PermissionKind
-from ostraka.database.users import NOBODY, Caller, ReadAuth
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.workloads.registers import Attempt, Client

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from ostraka.api import etcd
 from ostraka.checkers.watch import Event, Pair, Request, Response, Watch, check
 from ostraka.database import commands
-from ostraka.database.watch import WatchLimits
+from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import OstrakaError
 from ostraka.model import requests
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll

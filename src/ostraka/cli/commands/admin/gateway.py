@@ -19,7 +19,7 @@ from ostraka.cli.connection import add_tls_options, complete_tls, tls_of
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.quorum_calls import QuorumCalls
-from ostraka.client.endpoints import Address, Endpoints, parse_endpoint
+from ostraka.client.connections.endpoints import Address, Endpoints, parse_endpoint
 from ostraka.client.environment import DEFAULT_ENDPOINTS
 from ostraka.client.kv import RANGE
 from ostraka.client.operations import Get

@@ -17,7 +17,7 @@ from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
-from ostraka.database.keyspaces import first_revision
+from ostraka.database.cluster.keyspaces import first_revision
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster

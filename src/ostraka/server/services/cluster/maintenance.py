@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import BUILD
-from ostraka.database.alarms import AlarmKind
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
     VERSION_11,

@@ -16,8 +16,8 @@ from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
 from ostraka.database import error_messages
+from ostraka.database.cluster.members import MembershipStatus, signer_id
 from ostraka.database.commands import AddMember, Command, Failure, UpdateMember, decode_reply, encode
-from ostraka.database.members import MembershipStatus, signer_id
 from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Members, Request

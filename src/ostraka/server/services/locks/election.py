@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from ostraka.api.packing import Packer
 from ostraka.api.services import METHODS
+from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.commands import KeyValue, RangeDone
-from ostraka.database.users import NOBODY, Caller
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry

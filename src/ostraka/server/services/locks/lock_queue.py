@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from ostraka.api.packing import Packer
+from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.commands import (
     Compare,
     DeleteRange,
@@ -38,7 +39,6 @@ from ostraka.database.commands import (
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import current_rows, decode_pair
-from ostraka.database.users import NOBODY, Caller
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request

@@ -8,7 +8,7 @@ from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
 from ostraka.database.commands import KeyValue
-from ostraka.database.watch_index import Interval, WatchedRange, WatchIndex
+from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
 from ostraka.translation.locks import queue_range
 

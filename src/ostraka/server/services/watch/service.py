@@ -1,6 +1,6 @@
 """etcd's Watch service: each stream of a client carries many watches.
 
-`database.watch` decides which watch gets which events. This module serves the streams: it parses the clients' requests,
+`database.watches` decides which watch gets which events. This module serves the streams: it parses clients' requests,
 and packs events once for all watches that get the same ones. Events are sent in turns of the loop, a bounded number in
 each, so that other requests are served in between, however many watches there are. A stream that its client doesn't
 read holds a bounded number of bytes.
@@ -21,6 +21,7 @@ from ostraka.api.packing import (
     split_watch_response,
     varint,
 )
+from ostraka.database.access.users import Caller
 from ostraka.database.commands import (
     DatabaseStatus,
     HistoryPage,
@@ -32,9 +33,8 @@ from ostraka.database.commands import (
     ReadStatus,
 )
 from ostraka.database.mvcc import OPEN_END, UNREAD
-from ostraka.database.users import Caller
-from ostraka.database.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
-from ostraka.database.watch_index import Interval, interval_of
+from ostraka.database.watches.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
+from ostraka.database.watches.watch_index import Interval, interval_of
 from ostraka.model.ids import MILLISECOND, Duration, roll
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
@@ -156,7 +156,7 @@ class Watch:
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         return 0 if overview is None else overview.revision
 
-    # Reading the history: the interface `database.watch.HistoryReader`.
+    # Reading the history: the interface `database.watches.watch.HistoryReader`.
 
     def read_history(self, first: int) -> HistoryPage | None:
         """Read a page of changes from this revision on. Return None if the state can't be read."""
@@ -336,7 +336,7 @@ class WatchStream:
         """The bytes to send for this message. A signed stream adds a signature."""
         return message
 
-    # Sending events: the interface `database.watch.Sink`.
+    # Sending events: the interface `database.watches.watch.Sink`.
 
     @property
     def full(self) -> bool:

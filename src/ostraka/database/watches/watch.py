@@ -27,7 +27,7 @@ import msgspec
 
 from ostraka.database.commands import HistoryPage, KeyValue
 from ostraka.database.mvcc import UNREAD
-from ostraka.database.watch_index import Interval, WatchedRange, WatchIndex
+from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
 
 

@@ -58,10 +58,10 @@ from ostraka.sharding.commands import (
     TxnId,
     encode,
 )
-from ostraka.sharding.machine import AgingRows, GroupMachine, TableSection, encode_timestamp, encode_txn
-from ostraka.sharding.range_map import RangeMap
-from ostraka.sharding.rows import DataGroup, LedgerState
-from ostraka.sharding.shard import Shard
+from ostraka.sharding.groups.machine import AgingRows, GroupMachine, TableSection, encode_timestamp, encode_txn
+from ostraka.sharding.groups.range_map import RangeMap
+from ostraka.sharding.groups.rows import DataGroup, LedgerState
+from ostraka.sharding.groups.shard import Shard
 
 TRANSACTION_TIME: Final[Duration] = 60 * SECOND
 """The time that each transaction may take. Some time after it, data groups refuse to prepare the transaction."""

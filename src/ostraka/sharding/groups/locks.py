@@ -11,13 +11,13 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.watch_index import Interval, WatchIndex
+from ostraka.database.watches.watch_index import Interval, WatchIndex
 from ostraka.model.machine import Table
 from ostraka.sharding.commands import KeyRange, Timestamp, TxnId, Write, encode
-from ostraka.sharding.machine import encode_txn, txn_of
-from ostraka.sharding.overlay import intent_size
-from ostraka.sharding.rows import PreparedTxn
-from ostraka.sharding.sorted_keys import SortedKeys
+from ostraka.sharding.groups.machine import encode_txn, txn_of
+from ostraka.sharding.groups.overlay import intent_size
+from ostraka.sharding.groups.rows import PreparedTxn
+from ostraka.sharding.groups.sorted_keys import SortedKeys
 
 _decode: Final[Callable[[bytes], PreparedTxn]] = msgspec.msgpack.Decoder(PreparedTxn).decode
 

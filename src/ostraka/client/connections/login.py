@@ -15,8 +15,8 @@ from ostraka.api import etcd
 from ostraka.errors import NotExecuted, OstrakaError, PermissionDenied, Unauthenticated, Unavailable
 
 if TYPE_CHECKING:
-    from ostraka.client.calls import Calls
-    from ostraka.client.channel import Metadata
+    from ostraka.client.connections.calls import Calls
+    from ostraka.client.connections.channel import Metadata
 
 AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED: Final = "etcdserver: authentication is not enabled"

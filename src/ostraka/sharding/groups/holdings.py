@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from ostraka.database.commands import Code, Failure
 from ostraka.model.machine import Table
 from ostraka.sharding.commands import Adopt, BeginCopy, Drop, Freeze, HeldRange, Holding, KeyRange, Load, NotMine
-from ostraka.sharding.range_copy import Removal
-from ostraka.sharding.range_map import RangeMap
+from ostraka.sharding.groups.range_copy import Removal
+from ostraka.sharding.groups.range_map import RangeMap
 
 REMOVED_VERSIONS_PER_ENTRY: Final = 100
 """Maximum number of versions of dropped ranges that each log entry removes."""

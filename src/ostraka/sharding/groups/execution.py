@@ -26,7 +26,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.results import ResultBudget
 from ostraka.sharding.commands import UNDECIDED_REVISION, Timestamp, Write
-from ostraka.sharding.overlay import DELETION_TOO_LARGE, KEPT_VALUES_TOO_LARGE, Overlay, TooManyDeletions
+from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, KEPT_VALUES_TOO_LARGE, Overlay, TooManyDeletions
 
 NO_LEASES: Final = Failure(
     Code.UNIMPLEMENTED,

@@ -14,6 +14,8 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.cluster.members import MembershipStatus, address_of
+from ostraka.database.cluster.names import KEYSPACE_ROWS, name_error
 from ostraka.database.commands import (
     Code,
     CreateKeyspace,
@@ -24,8 +26,6 @@ from ostraka.database.commands import (
     KeyspaceCreated,
 )
 from ostraka.database.digest import TrackedTable
-from ostraka.database.members import MembershipStatus, address_of
-from ostraka.database.names import KEYSPACE_ROWS, name_error
 from ostraka.errors import unreleased_format
 from ostraka.model.ids import DEFAULT_GROUP, GroupId
 from ostraka.model.machine import Table

@@ -35,7 +35,7 @@ class Tls:
         if cert_key is not None and cert is None:
             raise ValueError("cert_key needs cert, the certificate that belongs to this key")
         # Only clients with TLS import the library for certificates.
-        from ostraka.client.credentials import client_credentials
+        from ostraka.client.connections.credentials import client_credentials
 
         self.context = client_credentials(ca_cert, cert, cert_key or cert, verify).client_context
 

@@ -12,11 +12,11 @@ import random
 from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ostraka.client.tls import Tls, tls_fault
+from ostraka.client.connections.tls import Tls, tls_fault
 from ostraka.errors import TlsError, Unavailable
 
 if TYPE_CHECKING:
-    from ostraka.client.channel import Channel, Metadata
+    from ostraka.client.connections.channel import Channel, Metadata
     from ostraka.transport.http2.client import Caller, ClientCall
 
 CONNECT_TIMEOUT: Final = 3.0  # Seconds to wait for a connection.
@@ -99,7 +99,7 @@ class Endpoint:
 
     async def _connect(self, loop: asyncio.AbstractEventLoop) -> None:
         # Imported here, so that `import ostraka.client` does not load HTTP/2.
-        from ostraka.client.channel import Channel, reason_of
+        from ostraka.client.connections.channel import Channel, reason_of
 
         if self.channel is not None:
             self._retire(self.channel)

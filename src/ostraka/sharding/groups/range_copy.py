@@ -10,7 +10,7 @@ from ostraka.database import mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.model.machine import Table, TableView
 from ostraka.sharding.commands import KeyRange, Load, ReadVersions, VersionPage
-from ostraka.sharding.locks import contains
+from ostraka.sharding.groups.locks import contains
 
 ROWS_PER_PAGE = 2000
 """Maximum number of rows that are read for one page. Each takes some microseconds."""

@@ -80,13 +80,13 @@ from ostraka.sharding.commands import (
     Write,
     encode,
 )
-from ostraka.sharding.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
-from ostraka.sharding.holdings import LOCKABLE, READABLE, Holdings
-from ostraka.sharding.locks import Locks, contains, is_one_key, merged, range_of
-from ostraka.sharding.machine import AgingRows, GroupMachine, encode_txn
-from ostraka.sharding.overlay import Overlay
-from ostraka.sharding.range_copy import is_valid, load_versions, newest_rows, read_versions
-from ostraka.sharding.rows import PreparedTxn, ShardState
+from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
+from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
+from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
+from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
+from ostraka.sharding.groups.overlay import Overlay
+from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_versions
+from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
 MAX_ROWS_TO_READ = 2_000
 """Approximate maximum number of rows that one query reads, so that others don't wait long. A large row counts more."""

@@ -16,7 +16,7 @@ from ostraka.database.mvcc import OPEN_END
 from ostraka.model.machine import Change
 
 if TYPE_CHECKING:
-    from ostraka.database.watch import Watcher
+    from ostraka.database.watches.watch import Watcher
 
 MAX_BLOCK_RANGES = 128
 """The maximum number of ranges in a block; a larger block is split."""

@@ -9,7 +9,7 @@ from typing import Final
 from ostraka.database.commands import Code, Failure
 from ostraka.model.machine import TableView
 from ostraka.sharding.commands import KeyRange, Write
-from ostraka.sharding.sorted_keys import SortedKeys
+from ostraka.sharding.groups.sorted_keys import SortedKeys
 
 MAX_DELETED_BYTES = 16 << 20
 """Maximum size of the keys that one request deletes, and of the values that its puts with `ignore_value` write again.

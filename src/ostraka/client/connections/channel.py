@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final, cast
 
-from ostraka.client.tls import REQUIRES_TLS, TlsFault, tls_fault
+from ostraka.client.connections.tls import REQUIRES_TLS, TlsFault, tls_fault
 from ostraka.model.ids import SECOND, Instant
 from ostraka.transport.http2.client import Caller, ClientCall, ClientConnection, Outcome
 

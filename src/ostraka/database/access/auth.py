@@ -23,6 +23,9 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.database import error_messages, txn
+from ostraka.database.access.permissions import KeyRanges
+from ostraka.database.access.tokens import Tokens
+from ostraka.database.access.users import Caller, Role, Token, User
 from ostraka.database.commands import (
     Add,
     AuthCommand,
@@ -57,9 +60,6 @@ from ostraka.database.digest import TrackedTable
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.lease import next_attached_key
 from ostraka.database.mvcc import OPEN_END
-from ostraka.database.permissions import KeyRanges
-from ostraka.database.tokens import Tokens
-from ostraka.database.users import Caller, Role, Token, User
 from ostraka.model.ids import ClusterTime, Index
 
 ROOT: Final = "root"

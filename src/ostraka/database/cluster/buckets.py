@@ -11,6 +11,8 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.cluster.members import MembershipStatus, address_of
+from ostraka.database.cluster.names import BUCKET_ROWS, name_error
 from ostraka.database.commands import (
     BucketCreated,
     ChangeRing,
@@ -23,8 +25,6 @@ from ostraka.database.commands import (
     SetSessionKey,
 )
 from ostraka.database.digest import TrackedTable
-from ostraka.database.members import MembershipStatus, address_of
-from ostraka.database.names import BUCKET_ROWS, name_error
 from ostraka.model.buckets import Bucket, Ring, RingMember
 from ostraka.model.ids import Count
 from ostraka.model.machine import Table

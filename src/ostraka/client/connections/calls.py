@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.client.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
+from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
 from ostraka.client.levels import Level
-from ostraka.client.login import AUTHENTICATE, Login, Tokens, explain
-from ostraka.client.outcomes import error_of, is_about_one_attempt, is_retryable
 from ostraka.errors import (
     NotExecuted,
     NotLeader,
@@ -36,7 +36,7 @@ from ostraka.model.ids import SECOND, Instant
 from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
-    from ostraka.client.channel import Metadata
+    from ostraka.client.connections.channel import Metadata
     from ostraka.transport.http2.client import Caller, Outcome
 
 FIRST_RETRY_PAUSE: Final = 0.01  # Seconds before the first retry.

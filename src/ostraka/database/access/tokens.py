@@ -19,8 +19,8 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.access.users import Token
 from ostraka.database.digest import TrackedTable
-from ostraka.database.users import Token
 from ostraka.model.ids import SECOND, ClusterTime, Index
 
 MAX_TOKENS_PER_USER = 1000

@@ -1,0 +1,1 @@
+"""The way of a call to a server: endpoints, connections, TLS, logins and retries."""

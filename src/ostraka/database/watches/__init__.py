@@ -1,0 +1,1 @@
+"""Watches: each change reaches the watchers of its key, in order."""

@@ -285,3 +285,13 @@ def test_a_call_waits_while_the_member_opens_its_first_bucket(world):
     world.member.buckets.get = {"new": CART}.get
     world.host.pass_time(OPENING_PAUSE)
     assert len(world.asked) == 1
+
+
+@pytest.mark.parametrize("meanwhile", [enable, lambda world: world.server.lost("the client is gone")])
+def test_a_change_that_has_waited_for_its_bucket_needs_a_permitted_caller(world, meanwhile):
+    world.member.buckets.get = {}.get
+    world.call(CHANGE, ADD)
+    world.member.buckets.get = {"cart": CART}.get
+    meanwhile(world)
+    world.settle()
+    assert not world.asked and not world.member.pending_calls

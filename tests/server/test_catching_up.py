@@ -11,11 +11,12 @@ from ostraka.model.consistency import CONSISTENCY
 from ostraka.model.ids import SECOND
 from ostraka.server.rpc.catching_up import LOCAL_READS
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
+from ostraka.transport.http2.errors import Status
 from tests.node.small_cluster import Cluster
 
 from .scripted import REQUEST_TIMEOUT, World
 from .sharded import ORDERS, ShardedWorld
-from .test_deleted_keyspaces import Served
+from .test_deleted_keyspaces import DELETE, NAMED, Served
 
 RANGE, PUT, WATCH = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 GET = etcd.RangeRequest(key=b"k", serializable=True)
@@ -136,3 +137,20 @@ def test_a_member_still_requires_a_login_after_a_crash():
     cluster.wait(2)
     cluster.kill(2), cluster.kill(3), cluster.restart(1)
     assert Served(cluster, 1).member.access.enabled
+
+
+def test_waiting_calls_end_if_their_keyspace_was_deleted_while_the_member_was_down():
+    cluster = Cluster()
+    cluster.create()
+    cluster.wait(2)
+    node = cluster.kill(3)
+    cluster.wait(5)
+    assert Served(cluster, 1).end(DELETE, NAMED).HasField("header")
+    cluster.wait(2)
+    cluster.start(3, node.disk.files, node.store)
+    served = Served(cluster, 3)
+    served.node.default.catch_up()  # A server requests this read index at its start.
+    assert served.node.keyspaces.get("orders")
+    outcomes, watch = served.call(RANGE, GET, **ORDERS), served.stream(WATCH, CREATE, **ORDERS)
+    cluster.until(lambda: served.deliver() or (outcomes and watch.outcome), seconds=10)
+    assert outcomes[0].status == watch.outcome.status == Status.NOT_FOUND

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import weakref
+
 import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.database import commands as c
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
+from ostraka.model.requests import Request
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import ReadIndex, StopTimeout, Wait
 from ostraka.translation.refusals import NO_LEADER, TIMED_OUT
 from ostraka.transport.http2.errors import Status
 
-from .scripted import REQUEST_TIMEOUT, World
+from .scripted import ME, REQUEST_TIMEOUT, World
 from .sharded import ORDERS, ShardedWorld
 from .users import enable
 
@@ -95,3 +99,64 @@ def test_the_level_linearizable_overrides_the_field_serializable(fields):
     ask = etcd.RangeRequest(key=b"k", serializable=True, **fields)
     outcomes = world.call(RANGE, ask, **{"ostraka-consistency": "linearizable"})
     assert len(world.group.reads) == 1 and not outcomes
+
+
+@pytest.mark.parametrize("times_out", [False, True])
+def test_a_refused_call_frees_its_data_although_the_step_keeps_its_callback(times_out):
+    callbacks, references = [], []
+
+    def handler(rpc, ask):
+        data = {"large"}
+        references.append(weakref.ref(data))
+        yield Wait(lambda done: data and callbacks.append(done))
+
+    world = serving(handler)
+    world.call(RANGE, b"")
+    if times_out:
+        world.member.expire_calls(REQUEST_TIMEOUT)
+    else:
+        callbacks[0](NotLeader("nobody"))
+    assert references[0]() is None
+
+
+def test_a_compaction_is_not_called_unexecuted_if_only_the_removal_of_its_rows_fails():
+    world = World()
+    world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k"))
+    outcomes = world.call("/etcdserverpb.KV/Compact", etcd.CompactionRequest(revision=2, physical=True))
+    world.group.decide()
+    world.group.refuse(NotLeader("nobody"))
+    world.deliver()
+    assert outcomes[0].message == TIMED_OUT[1]
+
+
+@pytest.mark.parametrize(
+    ("path", "fields"),
+    [
+        ("/ostraka.v1.Keyspaces/Split", {"name": "orders", "key": b"c"}),
+        ("/ostraka.v1.Keyspaces/Raise", {"name": "orders", "revision": 99}),
+        ("/etcdserverpb.Cluster/MemberUpdate", {"ID": ME, "peerURLs": ["http://127.0.0.1:3"]}),
+        ("/etcdserverpb.Maintenance/MoveLeader", {"targetID": ME}),
+    ],
+)
+def test_an_executed_change_is_answered_although_other_replies_are_unread(path, fields, monkeypatch):
+    world = ShardedWorld()
+    world.member.unread.total = 1
+    monkeypatch.setattr(type(world.member.unread), "has_room", lambda *_: False)
+    assert world.finish(world.call(path, METHODS[path].request(**fields))).message == ""
+
+
+@pytest.mark.parametrize(
+    ("method", "fields"),
+    [
+        ("Keyspaces/Create", {"name": "new", "sharded": True}),
+        ("Keyspaces/Delete", {"name": "other"}),
+        ("Keyspaces/List", {}),
+        ("Keyspaces/Split", {"name": "orders", "key": b"c"}),
+        ("Buckets/Create", {"name": "cart"}),
+    ],
+)
+def test_a_lagging_member_requires_root_once_it_learns_of_users(method, fields):
+    world, path = ShardedWorld(), f"/ostraka.v1.{method}"
+    for command in (c.UserAdd("root", b""), c.RoleAdd("root"), c.UserGrantRole("root", "root"), c.AuthEnable()):
+        world.group.propose(Request(c.encode(command)), lambda reply, error: None)
+    assert world.finish(world.call(path, METHODS[path].request(**fields))).message == "etcdserver: user name is empty"

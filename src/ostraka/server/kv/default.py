@@ -33,7 +33,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.mvcc import decode_pair
-from ostraka.errors import OstrakaError
+from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Request
@@ -47,7 +47,7 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps, StopTimeout, Wait
-from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, Refusal
 from ostraka.transport.http2.batches import BatchReply
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
@@ -109,7 +109,10 @@ class DefaultKV(KeyspaceKV):
         done = decode_reply(reply)
         while physical and not rpc.call.over and (type(done) is CompactDone or (type(done) is SweepDone and done.more)):
             yield StopTimeout()
-            done = yield Propose(Sweep())
+            try:
+                done = yield Propose(Sweep())
+            except NotExecuted:
+                raise CallRefused(TIMED_OUT, "the history is compacted, but its rows are not removed yet") from None
         return response_of(self._member.packer, done) if type(done) in (CompactDone, SweepDone) else _refusal_for(done)
 
     # Reads.

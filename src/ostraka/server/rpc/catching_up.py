@@ -48,7 +48,7 @@ def is_behind(rpc: Rpc) -> bool:
         and not (path in LEVELED_METHODS and names_level(head))
     ):
         return True
-    if rpc.keyspace is not None:
+    if rpc.keyspace is not None and not rpc.keyspace.is_deleted:  # The groups of a deleted one never catch up.
         for group in rpc.keyspace.groups.values():
             if group.read_waiters.is_behind:
                 is_eventual = head.metadata.get(CONSISTENCY) == Consistency.EVENTUAL

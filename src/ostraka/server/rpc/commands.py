@@ -10,7 +10,7 @@ from ostraka.database.commands import Command, Failure
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.router import Handler
-from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Result, Steps
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
@@ -58,6 +58,14 @@ def command_handler(
         return pack(rpc.member.packer, done, command)
 
     return handle
+
+
+def read_index_for_root(rpc: Rpc) -> Steps[None]:
+    """Wait for a read index, and require the role root: this member may learn only now that there are users."""
+    yield ReadIndex()
+    access = rpc.member.access
+    if access.enabled and (refusal := access.root_refusal(rpc.call)) is not None:
+        raise CallRefused(refusal)
 
 
 def wait_for_version(rpc: Rpc, is_too_early: Callable[[], bool]) -> Steps[None]:

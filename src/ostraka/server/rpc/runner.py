@@ -45,12 +45,12 @@ def answer(rpc: Rpc, result: Result | Steps[Result]) -> None:
 class _RunningHandler(PendingCall):
     """A handler that waits for a step."""
 
-    __slots__ = ("_number", "_step", "_steps")
+    __slots__ = ("_kind", "_number", "_steps")
 
     def __init__(self, rpc: Rpc, steps: Steps[Result]) -> None:
         super().__init__(rpc)
         self._steps = steps
-        self._step: Any = None
+        self._kind: type | None = None  # The class of the present step.
         self._number = 0  # The number of the present step. Late results of earlier steps are ignored.
 
     def resume(self, number: int, value: Any = None, error: Exception | None = None) -> None:
@@ -58,20 +58,23 @@ class _RunningHandler(PendingCall):
         if number != self._number:
             return
         self._number += 1
+        error = value if isinstance(value, OstrakaError) else error
         try:
-            self._advance(value, value if isinstance(value, OstrakaError) else error)
+            self._advance(value, error)
         except Exception as unexpected:  # noqa: BLE001
             self._abort(unexpected)
+        if error is not None:
+            error.__traceback__ = None  # Its frames refer to the error, so this cycle would keep the request.
 
     def time_out(self) -> None:
         self.resume(self._number, None, CallTimedOut(self.timeout_refusal()))
 
     def _advance(self, value: Any, error: Exception | None) -> None:
         rpc = self.rpc
-        if error is None and type(self._step) is Propose:
+        if error is None and self._kind is Propose:
             value = decode_reply(value)
         try:
-            self._step = self._steps.send(value) if error is None else self._steps.throw(error)
+            step = self._steps.send(value) if error is None else self._steps.throw(error)
         except StopIteration as end:
             self.stop_timeout()
             answer(rpc, end.value)
@@ -82,12 +85,13 @@ class _RunningHandler(PendingCall):
             if raised is not error:  # It is not the step's error, so its text may be wrong about what was done.
                 raise raised
             self.stop_timeout()
-            if type(self._step) is Coordinate:
+            if self._kind is Coordinate:
                 _refuse_sharded(rpc, raised)
             else:
                 rpc.refuse(rpc.member.refusal(raised))
         else:
-            self._begin(self._step, partial(self.resume, self._number))
+            self._kind = type(step)
+            self._begin(step, partial(self.resume, self._number))
 
     def _begin(self, step: Step, done: Callable[..., None]) -> None:
         rpc, member = self.rpc, self.rpc.member

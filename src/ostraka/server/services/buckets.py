@@ -40,7 +40,7 @@ from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.rpc.calls import CANCELLED, Rpc
-from ostraka.server.rpc.commands import wait_for_version
+from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, CallTimedOut, Pause, Propose, ReadIndex, Result, Steps, Wait
@@ -117,7 +117,7 @@ class Buckets:
             return NO_BUCKETS_WITH_PBFT
         if self._is_too_early():
             return NO_BUCKETS_YET
-        yield ReadIndex()
+        yield from read_index_for_root(rpc)
         try:
             command = command_of(ask)
         except Refused as error:
@@ -210,6 +210,7 @@ class Buckets:
             bucket = self._open_bucket(ask.bucket)
             if bucket is None:
                 bucket = yield from self._find_bucket(ask.bucket)
+                self._check_caller(method, rpc, ask)
             try:
                 request = make(bucket, ask)
             except Refused as refused:
@@ -232,7 +233,13 @@ class Buckets:
             yield Wait(partial(self._try_read_index, lambda: not self.member.group.leader))
         except CallTimedOut as error:
             late = error.refusal
-        refusal = _permission_error(self.member, method, rpc.call, ask) or late
+        self._check_caller(method, rpc, ask)
+        if late is not None:
+            raise CallRefused(late)
+
+    def _check_caller(self, method: str, rpc: Rpc, ask: Any) -> None:
+        """After a wait, raise CallRefused if the caller lacks the permission or is gone."""
+        refusal = _permission_error(self.member, method, rpc.call, ask) if self.member.access.enabled else None
         if refusal is not None or rpc.call.over:
             raise CallRefused(refusal or CANCELLED)
 

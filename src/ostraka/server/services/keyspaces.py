@@ -25,11 +25,11 @@ from ostraka.errors import Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.server.kv.sharded import packer_of
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import wait_for_version
+from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_keyspace
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, ReadIndex, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, Wait
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -109,6 +109,7 @@ class Keyspaces:
         if self._is_too_early():
             return NO_KEYSPACES_YET
         _check_split_keys(ask.splits)
+        yield from read_index_for_root(rpc)
         data_groups = ask.data_groups or DEFAULT_DATA_GROUPS
         done = yield Propose(CreateKeyspace(ask.name, data_groups, tuple(ask.splits), group.meta.members.voters))
         if isinstance(done, Failure):
@@ -123,7 +124,7 @@ class Keyspaces:
             return NO_KEYSPACES_WITH_PBFT
         if self._is_too_early():
             return NO_KEYSPACE_CHANGES_YET
-        yield ReadIndex()
+        yield from read_index_for_root(rpc)
         if member.read(ReadStatus()).cluster_version < VERSION_12:
             done = yield Propose(DeleteKeyspace(ask.name))
             return done if isinstance(done, Failure) else member.packer.header(0)
@@ -141,7 +142,7 @@ class Keyspaces:
     def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """List the sharded keyspaces by name: after a read index, or at once at the level eventual."""
         if not _is_eventual(rpc):
-            yield ReadIndex()
+            yield from read_index_for_root(rpc)
         known = self.member.read(ListKeyspaces())
         keyspaces = [_message(each) for each in sorted(known, key=lambda each: each.name)]
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
@@ -161,11 +162,11 @@ class Keyspaces:
 
     def _coordinate(self, work_of: MakeWork, pack: PackResult, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Run a work on the keyspace that the request names, once this member knows all keyspaces."""
-        yield ReadIndex()
+        yield from read_index_for_root(rpc)
         keyspace = find_keyspace(self.member, ask.name)
         if isinstance(keyspace, tuple):
             return keyspace
-        rpc.keyspace = keyspace
+        rpc.keyspace, rpc.writes = keyspace, pack is not _description
         done = yield Coordinate(work_of(keyspace.coordinator, ask))
         return done if isinstance(done, Failure) else pack(keyspace, packer_of(rpc), done)
 

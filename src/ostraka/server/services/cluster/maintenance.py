@@ -127,6 +127,7 @@ class Maintenance:
             return _NOT_LEADER
         if ask.targetID not in group.meta.members.voters:
             return _BAD_TRANSFEREE
+        rpc.writes = True
         try:
             return (yield from self._transfer_leadership(ask.targetID)) or self.member.packer.header(0)
         except CallTimedOut:

@@ -73,6 +73,7 @@ class Cluster:
             waiting.append(done)
             change.begin(member.request_timeout // 50)
 
+        rpc.writes = True
         try:
             return (yield Wait(begin)) or self._response(rpc, change)
         finally:

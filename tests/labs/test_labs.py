@@ -76,6 +76,11 @@ def test_a_group_stays_locked_when_its_leader_crashes():
     assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 0, 0]
 
 
+def test_the_picture_shows_that_a_reader_gets_the_outcome_from_the_ledger():
+    flights = list(LABS["transactions"].play(lambda event: None))[3].clip.flights
+    assert {each.label.name for each in flights if each.sender == "ledger"} == {"committed at 4"}
+
+
 def test_an_exercise_that_is_left_early_ends_its_clients():
     steps = EXERCISES["safety no-fencing"].play(lambda event: None)
     workers = next(steps).cluster.world.workload

@@ -109,10 +109,16 @@ def test_a_file_plays_without_a_server(browser, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("name", "subject"),
-    [("paxos", "ballot 1.3"), ("byzantine", "coin=bob"), ("consistency", "stale"), ("transactions", "committed at")],
+    ("name", "subjects"),
+    [
+        ("paxos", ["ballot 1.3", "may be chosen", "crashed while saving", "Heartbeat"]),
+        ("byzantine", ["coin=bob", "repeat: no effect"]),
+        ("consistency", ["stale", "Rule: The answers are linearizable"]),
+        ("transactions", ["committed at", ">-60<"]),
+        ("safety", ["new leader, then cut off", "expired"]),
+    ],
 )
-def test_each_step_draws_its_subject(browser, tmp_path, name, subject):
+def test_each_step_draws_its_subject(browser, tmp_path, name, subjects):
     page = tmp_path / "lab.html"
     page.write_text(html(name, has_server=True), encoding="utf-8")
     browser.open(page.as_uri(), ["Replay"])
@@ -120,4 +126,5 @@ def test_each_step_draws_its_subject(browser, tmp_path, name, subject):
         """Object.keys(lab.runs).map(name => lab.runs[name].map((_, k) =>
           (showRun(name, k), [0, .5, 1].map(part => (pauseAt(part), $("picture").innerHTML))))).join()"""
     )
-    assert subject in drawn and "Check failed" in drawn and "NaN" not in drawn and "undefined" not in drawn
+    assert [each for each in subjects if each not in drawn] == []
+    assert "Check failed" in drawn and "NaN" not in drawn and "undefined" not in drawn

@@ -16,6 +16,7 @@ from ostraka.model.requests import Entry, Request, unpack
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.sharded import OpenKeyspace
 from ostraka.sharding import commands
+from ostraka.sharding.steps import Ask, Work
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.sharded import Program, Transaction
@@ -225,11 +226,27 @@ class Accounts(Clients):
                     number, type(refusal).__name__, False if isinstance(refusal, Conflict) else None
                 )
             else:
-                keyspace.run(work(keyspace.coordinator), proceed)
+                keyspace.run(self._show_outcomes(node, work(keyspace.coordinator)), proceed)
                 return
             transfer.is_over = True
 
         self._world.members[node].post(partial(proceed, None, None))
+
+    def _show_outcomes(self, node: NodeId, work: Work[Any]) -> Work[Any]:
+        """Run a coordinator's work unchanged, and show the outcomes that it reads from the ledger."""
+        try:
+            step = next(work)
+            while True:
+                try:
+                    result = yield step
+                except OstrakaError as error:
+                    step = work.throw(error)
+                    continue
+                if isinstance(step, Ask) and isinstance(step.query, commands.ReadOutcomes):
+                    self._messages.extend([("ledger", f"n{node}", Label(_words(each))) for each in result if each])
+                step = work.send(result)
+        except StopIteration as end:
+            return end.value
 
     def verdict(self) -> None:
         """The two accounts together are never overdrawn."""

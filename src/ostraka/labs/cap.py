@@ -51,8 +51,7 @@ class RealCluster:
         self._members.start()
         self._recorder = self._recording.__enter__()
         self._recorder.add(Note(self._recorder.clock(), READY))
-        self._capture()
-        self._scenes.end_clip(self._recorder.clock())
+        self.skip()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -108,6 +107,11 @@ class RealCluster:
         self._scenes.delivered(f"n{node}", name, Label(f"{what if verb == 'get' else verb}:", answer, ok))
         self._capture()
         return answer
+
+    def skip(self) -> None:
+        """Leave the events since the last step out of the picture."""
+        self._capture()
+        self._scenes.end_clip(self._recorder.clock())
 
     def _capture(self) -> None:
         down = self._down()
@@ -259,6 +263,7 @@ def _play_last_writer_wins(sink: Sink) -> Iterator[Step]:
         alone, _, near = cluster.nodes
         for node in (alone, near):
             cluster.ask(node, "get title", _read_title)  # Until a member has answered, it may not know the bucket.
+        cluster.skip()
         cluster.cut_off(alone)
         for node in (alone, near):
             cluster.ask(node, f"put title=by n{node}", partial(_write_title, f"by n{node}"))

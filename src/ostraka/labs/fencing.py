@@ -63,7 +63,10 @@ class Workers(Programs):
         actors = [Actor("lock", "", {"last holder": f"worker {[*self.tokens][-1]}" if self.tokens else "–"}, "thing")]
         for number in (1, 2):
             state = "paused" if number == self._paused and number not in self.writes else "running"
-            actors.append(Actor(f"worker {number}", state, {"token": str(self.tokens.get(number, "–"))}, "thing"))
+            facts = {"token": str(self.tokens.get(number, "–"))}
+            if number == self._paused:  # It can't release the lock, so a later holder shows that its lease has expired.
+                facts["lease"] = "valid" if number == [*self.tokens][-1] else "expired"
+            actors.append(Actor(f"worker {number}", state, facts, "thing"))
         return [*actors, Actor("file", "", {"report of": f"worker {self.writes[-1]}" if self.writes else "–"}, "thing")]
 
 

@@ -17,6 +17,8 @@ from ostraka.model.engine import Engine
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.simulation.tools.trace import Sink
 
+MESSAGES: Final = frozenset({"Prepare", "Promise", "Accept", "Accepted", "Nack"})
+
 
 def play(sink: Sink) -> Iterator[Step]:
     """Phase 1, phase 2, and a proposal that another leader completes."""
@@ -68,14 +70,14 @@ def _accept(cluster: SimulatedCluster, leader: NodeId) -> Iterator[Step]:
     """Phase 2: a value is accepted by a majority."""
     others = cluster.others(leader)
     call = cluster.put(leader, "x", "a")
-    acceptor = cluster.first_with("x=a", others)
+    cluster.until(lambda: all(cluster.position(node, "x=a") for node in others))
     yield cluster.explain(
-        f"A client writes x=a. n{leader} proposes it in the next slot, which is phase 2. n{acceptor} accepts it, "
-        "because it has promised no higher ballot.",
+        f"A client writes x=a. n{leader} proposes it in the next slot, which is phase 2. {names(others)} accept "
+        "it, because they have promised no higher ballot.",
         look_at="the accepted values: each has the ballot under which it was accepted.",
         function=replication.on_accept,
         paper="Paxos Made Simple §2.2, phase 2b",
-        node=acceptor,
+        node=others[0],
     )
     cluster.until(lambda: call.done)
     yield cluster.explain(
@@ -166,6 +168,7 @@ def _play_equal_ballots(sink: Sink) -> Iterator[Step]:
         function=proposals.propose,
         paper="Paxos Made Simple §2.2",
         node=leader,
+        messages=MESSAGES,
     )
     cluster.restart(leader)
     cluster.write(leader, "x", "b")
@@ -176,6 +179,7 @@ def _play_equal_ballots(sink: Sink) -> Iterator[Step]:
         function=election.next_ballot,
         paper="Paxos Made Simple §2.4",
         node=leader,
+        messages=MESSAGES,
     )
     cluster.connect_all()
     cluster.run_on()
@@ -185,7 +189,7 @@ LAB = Lab(
     "Multi-Paxos",
     "Multi-Paxos solves the same problem as Raft, and is older. In Multi-Paxos, a new leader need not have a complete "
     "log: it learns from the others which values it must not replace. 2.3 means ballot number 2 of member n3.",
-    frozenset({"Prepare", "Promise", "Accept", "Accepted", "Nack"}),
+    MESSAGES,
     play,
     (
         Exercise(
@@ -198,6 +202,7 @@ LAB = Lab(
             "Both. The members can't distinguish the two proposals, so each member keeps the value that it accepted "
             "first. From now on, their data differ.",
             "Paxos Made Simple §2.2, §2.4",
+            MESSAGES | {"Heartbeat"},
         ),
     ),
 )

@@ -128,7 +128,7 @@ def _play_write_skew(sink: Sink) -> Iterator[Step]:
         def compute(found: dict[str, int]) -> dict[str, int]:
             return {account: found[account] - 80} if sum(found.values()) >= 80 else {}
 
-        return accounts.transact(node, account.capitalize(), "take 80", compute)
+        return accounts.transact(node, account.capitalize(), "take 80 if sum ≥ 80", compute)
 
     withdrawals = [withdraw(one, "alice"), withdraw(other, "bob")]
     cluster.until(lambda: all(map(accounts.is_locked, ACCOUNTS)))

@@ -42,7 +42,7 @@ function applyScene(before, scene) {
 }
 
 function prepareClip(steps) {  // The clip of the last of these steps.
-  const { clip: { subject, scenes, flights }, violated } = steps.at(-1);
+  const { clip: { subject, scenes, flights }, violated, explained } = steps.at(-1);
   let state = steps.slice(0, -1).flatMap(step => step.clip.scenes).reduce(applyScene, { cut: [] });
   const states = scenes.map(scene => state = applyScene(state, scene)), times = [0];
   const startOf = flight => flight.start === null ? -FLIGHT_TIME / 2 : times[flight.start];
@@ -55,7 +55,8 @@ function prepareClip(steps) {  // The clip of the last of these steps.
   // A message that is lost, or arrives in a later step, stops half-way.
   const timed = flights.map(flight => ({ ...flight, from: startOf(flight), until: arrives(flight) ? times[flight.end] : startOf(flight) + FLIGHT_TIME / 2, reach: arrives(flight) ? 1 : .5 }));
   const length = Math.max(1, times.at(-1), ...timed.map(flight => flight.until));
-  return { subject, violated, states, times, flights: timed, length, duration: Math.min(length, MAX_CLIP_TIME) };
+  const [, rule] = explained.text.split(" Its rule: ");
+  return { subject, violated, rule, states, times, flights: timed, length, duration: Math.min(length, MAX_CLIP_TIME) };
 }
 
 function momentOf(clip, progress) {  // All that the picture needs at this part of a clip, from 0 to 1.

@@ -1,6 +1,7 @@
 // The panel beside the stage, with the subject of each lab. Values that have changed in this step are marked.
 const MAX_COLUMNS = 4;  // Of Raft's logs. The entries of the other engines are wider, so one less fits.
 const LEVELS = ["linearizable", "bounded", "session", "eventual"];
+const QUORUMS = { stock: "needs a majority", cart: "needs one member", title: "needs one member" };  // The data of cap.py.
 const heading = text => html("h2", "", text);
 const legend = (...content) => html("p", "legend", ...content);
 const row = (className, ...cells) => html("tr", className, ...cells);
@@ -33,7 +34,18 @@ function drawCell(actor, index, { state, first }) {
   const changed = ["content", "epoch", "committed"].some(field => cell[field] !== before?.[field]);
   const classes = ["entry", cell.committed && "committed", changed && "fresh", decided && decided.content !== cell.content && "conflict"];
   return html("td", "", html("div", { class: classes.filter(Boolean).join(" "), style: hueOf(cell.content) },
-    html("b", "", cell.content), html("small", "", cell.epoch), cell.tallies?.map(tally => drawTally(tally, true))), removed);
+    html("b", "", cell.content), html("small", "", cell.epoch), cell.tallies?.map(tally => drawTally(tally, true))),
+  removed, cell.unsaved && !isUp(actor) && html("small", "bad", "crashed while saving"));
+}
+
+function drawIndex(index, state, isPaxos) {
+  const members = membersOf(state), decided = state.committed[index];
+  const cells = members.flatMap(actor => actor.log || []).filter(cell => cell.index === index);
+  const hasMajority = cells.some(cell => cells.filter(other => other.epoch === cell.epoch).length > members.length / 2);
+  // The clients of a lab never write the same value twice, so an equal write is the same request.
+  const isRepeated = decided?.content.includes("=") && Object.values(state.committed).some(cell => cell.index < index && cell.content === decided.content);
+  return html("th", "", String(index), decided && html("b", "good", " ✓"), isRepeated && html("small", "", "repeat: no effect"),
+    isPaxos && !decided && hasMajority && !members.every(isUp) && html("small", "", "may be chosen"));
 }
 
 function drawLogs(moment) {
@@ -41,14 +53,15 @@ function drawLogs(moment) {
   const { facts } = membersOf(clip.states.at(-1))[0], isPaxos = "promised" in facts, decided = isPaxos ? "chosen" : "committed";
   const indexes = [...new Set(cells.map(cell => cell.index))].sort((a, b) => a - b).slice(-MAX_COLUMNS + ("term" in facts ? 0 : 1));
   return [heading(isPaxos ? "Promises and accepted values" : "Logs"), html("table", `logs ${members.length < 4 ? "roomy" : ""}`,
-    indexes.length && row("", html("th", "", isPaxos ? "slot" : "index"), indexes.map(index => html("th", "", String(index), state.committed[index] && html("b", "good", " ✓")))),
+    indexes.length && row("", html("th", "", isPaxos ? "slot" : "index"), indexes.map(index => drawIndex(index, state, isPaxos))),
     members.map(actor => row(actor.role, html("td", "", nameOf(actor), factsOf(actor, moment), actor.tally && drawTally(actor.tally)), indexes.map(index => drawCell(actor, index, moment))))),
   indexes.length && legend(html("span", "", html("b", "good", "✓ "), decided), html("span", "", html("i", "entry committed"), `member knows it is ${decided}`), html("span", "", html("i", "entry"), "only stored"),
     html("span", "", html("i", "entry conflict"), `not the ${decided} entry`), cells.some(cell => cell.tallies) && html("span", "", "P, C: members that sent prepare, commit"),
-    indexes.at(-1) - indexes[0] >= indexes.length && html("span", "", "Gaps: the members' own entries"))];
+    indexes.at(-1) - indexes[0] >= indexes.length && html("span", "", "Internal entries are hidden"),
+    clip.flights.some(flight => flight.label.detail?.startsWith("last ")) && html("span", "", "last: term.index of the sender's last entry"))];
 }
 
-function drawReads({ state, first, now }) {
+function drawReads({ state, first, now, clip }) {
   const calls = Object.entries(state.calls), written = calls.findLast(([, call]) => call.asks.startsWith("put") && call.answer?.ok);
   const newest = written[1].asks.slice("put ".length), reads = calls.slice(calls.indexOf(written));
   const stale = calls.slice(0, calls.indexOf(written)).map(([, call]) => call.asks);
@@ -58,7 +71,7 @@ function drawReads({ state, first, now }) {
     if (!call) return html("div", "entry none");
     const [tone, text, note] = !call.answer ? ["", "waits …", "no answer"] : !call.answer.ok ? ["no", "refused", "no value"]
       : stale.includes(`put ${call.answer.name}`) ? ["stale committed", call.answer.name, "stale"] : ["yes committed", call.answer.name, "newest"];
-    return html("div", `entry ${tone} ${first.calls[id] === call ? "earlier" : "fresh"}`, html("b", "", text), html("small", "", note));
+    return html("div", `entry ${tone} ${first.calls[id] === call && !clip.violated ? "earlier" : "fresh"}`, html("b", "", text), html("small", "", note));
   };
   return [heading("What each client reads"),
     html("div", "card", html("div", "", html("span", "faint", "last completed write "), html("b", "", newest), ` by ${written[1].client}`),
@@ -74,7 +87,7 @@ function drawSides(moment) {
     actor.facts.cart.split(", ").map(item => ["nothing", "refused"].includes(item) ? html("span", "faint", item)
       : html("b", { class: `entry committed ${moment.first.actors[actor.name].facts.cart?.includes(item) ? "" : "fresh"}`, style: hueOf(`item=${item}`) }, item)));
   const shop = actor => html("div", "shop", Object.entries(actor.facts).map(([name, value]) =>
-    [html("div", "faint", `${name} at ${actor.name}`), name === "cart" ? cart(actor) : html("div", `large ${value === "refused" ? "bad" : ""}`, factOf(actor, name, moment))]));
+    [html("div", "faint", `${name} at ${actor.name}`, html("small", "", QUORUMS[name])), name === "cart" ? cart(actor) : html("div", `large ${value === "refused" ? "bad" : ""}`, factOf(actor, name, moment))]));
   return [heading("What each side has answered last"), html("div", "sides", sides.map(side => html("div", `card ${side.length > size / 2 ? "" : "minority"}`,
     nameOf({ name: side.map(actor => actor.name).join(" "), role: side.length === size ? "connected" : side.length > size / 2 ? "majority" : "minority" }),
     html("div", "facts", side.filter(actor => Object.keys(actor.facts).length).map(shop)))))];
@@ -83,11 +96,19 @@ function drawSides(moment) {
 const drawThings = title => moment => [heading(title), Object.values(moment.state.actors).filter(actor => actor.kind)
   .map(actor => html("div", `card ${actor.role === "locked" ? "held" : ""}`, nameOf(actor), html("div", "facts large", factsOf(actor, moment))))];
 
+function drawAccounts(moment) {
+  const actors = Object.values(moment.state.actors);
+  const isPartial = actors.filter(actor => actor.role === "locked").length === 1;  // No reader sees half of a transfer.
+  const sum = isPartial ? "…" : actors.reduce((total, actor) => total + (Number(actor.facts.balance) || 0), 0);
+  return [drawThings("Balances, locks and the decision")(moment),
+    html("div", "card large", html("span", "faint", "sum of the balances "), html("b", sum < 0 ? "bad" : "", String(sum)))];
+}
+
 const PANELS = {
   election: drawElection, logs: drawLogs, reads: drawReads, sides: drawSides,
-  accounts: drawThings("Balances, locks and the decision"), lock: drawThings("The lock and the file"),
+  accounts: drawAccounts, lock: drawThings("The lock and the file"),
 };
 function drawPanel(moment) {
-  const { subject, violated } = moment.clip;
-  $("panel").replaceChildren(html("div", "", PANELS[subject](moment), moment.ended && violated !== null && html("p", "violated", `✕ Check failed: ${violated || "an assertion"}`)));
+  const { subject, violated, rule } = moment.clip;
+  $("panel").replaceChildren(html("div", "", PANELS[subject](moment), moment.ended && violated !== null && html("p", "violated", `✕ Check failed: ${violated || "an assertion"}`, rule && html("small", "", `Rule: ${rule}`))));
 }

@@ -1,5 +1,5 @@
 // The stage: members, clients, links, and the messages between them.
-const RADIUS = 36, LINE = 17, LETTER = 7.3;  // Sizes in the units of the stage, which is 600 × 480.
+const RADIUS = 36, LINE = 17, MARGIN = 6;  // Sizes in the units of the stage, which is 600 × 480.
 const RINGS = {
   3: { n1: [105, 345], n2: [495, 345], n3: [300, 120] },
   4: { n1: [105, 120], n2: [495, 120], n3: [495, 362], n4: [105, 362] },
@@ -10,7 +10,7 @@ const PLACES = {
   reads: { n3: [75, 100], n1: [75, 380], n2: [255, 262], Ada: [545, 75], Bob: [545, 250], Carol: [545, 410] },
   sides: { n1: [95, 92], n2: [300, 190], n3: [505, 92], "client at n1": [95, 430], "client at n2": [300, 430], "client at n3": [505, 430] },
   accounts: {
-    n1: [265, 90], n2: [212, 250], n3: [265, 400], Alice: [45, 90], Bob: [45, 260], Carol: [45, 390], bank: [45, 420],
+    n1: [290, 90], n2: [238, 250], n3: [290, 400], Alice: [45, 90], Bob: [45, 260], Carol: [45, 390], bank: [45, 420],
     "group of alice": [530, 75], "group of bob": [530, 240], ledger: [530, 405],
   },
   lock: { lock: [300, 70], "worker 1": [90, 240], "worker 2": [510, 240], file: [300, 410] },
@@ -21,11 +21,14 @@ const words = (y, className, text) => text && svg("text", { y, class: className 
 const box = (width, height, rx) => svg("rect", { x: -width / 2, y: -height / 2, width, height, rx });
 const segment = (a, b, className) => svg("path", { d: `M${a}L${b}`, class: className });
 const labelText = label => `${label.name} ${label.detail || ""}`.trim();
-const sizeOf = labels => [Math.max(...labels.map(label => labelText(label).length)) * LETTER + 16, labels.length * LINE + 5];
+const canvas = document.createElement("canvas").getContext("2d"), { fontFamily } = getComputedStyle(document.body);
+const widthOf = (text, weight) => Object.assign(canvas, { font: `${weight} 12px ${fontFamily}` }).measureText(text).width;
+const sizeOf = labels => [Math.max(...labels.map(({ name, detail }) => widthOf(name, 400) + widthOf(detail ? ` ${detail}` : "", 700))) + 16, labels.length * LINE + 5];
+const onStage = ([x, y], [width]) => [Math.max(MARGIN + width / 2, Math.min(600 - MARGIN - width / 2, x)), y];
 
-function pill([x, y], labels, className = "") {
-  const [width, height] = sizeOf(labels);
-  return group([Math.max(width / 2 + 2, Math.min(598 - width / 2, x)), y], `pill ${className}`, box(width, height, 10),
+function pill(place, labels, className = "") {
+  const size = sizeOf(labels);
+  return group(onStage(place, size), `pill ${className}`, box(...size, 10),
     labels.map((label, k) => svg("text", { y: (k - (labels.length - 1) / 2) * LINE, class: toneOf(label) },
       label.name, label.detail && svg("tspan", "", ` ${label.detail}`))));
 }
@@ -56,13 +59,14 @@ function drawNetwork(state, places) {
 function newsOf(actor, { past, state, first, clip }) {  // The faults of a member, and their ends in this step.
   const roles = past.map(each => each.actors[actor.name].role);
   if (!isUp(actor)) return roles[0] === "down" ? [] : [{ name: "crashes", ok: false }];
+  const wasReached = clip.flights.some(flight => flight.between_members && !flight.lost && flight.end < past.length && [flight.sender, flight.to].includes(actor.name));
   return [
     actor.lies && { name: "traitor", ok: false },
     roles.includes("down") ? { name: roles[0] === "down" ? "restarted" : "crashed, restarted" }
       : isAlone(first, actor) && !isAlone(state, actor) && { name: "reconnected", ok: true },
-    isAlone(state, actor) && { name: "cut off", ok: false },
     clip.subject === "election" && roles.indexOf("pre-candidate") > 0 && { name: "timed out" },
     ["leader", "primary"].includes(actor.role) && roles.some(role => role !== actor.role) && { name: `new ${actor.role}`, ok: true },
+    isAlone(state, actor) && { name: wasReached ? "then cut off" : "cut off", ok: false },
   ].filter(Boolean);
 }
 
@@ -74,7 +78,7 @@ function drawMember(actor, places, moment, taken) {
     ...news.length ? [{ name: news.map(each => each.name).join(", "), ok: news.every(each => each.ok === news[0].ok) ? news[0].ok : undefined }] : [],
     ...calls.slice(-1).map(call => ({ name: `${call.client}: ${call.asks} ·`, detail: answerText(call), ok: call.answer?.ok })),
   ].map((label, k) => {
-    const place = [x, y + outward * (RADIUS + (fact ? 40 : 18) + 24 * k)];
+    const place = onStage([x, y + outward * (RADIUS + (fact ? 40 : 18) + 24 * k)], sizeOf([label]));
     taken.push([...place, ...sizeOf([label])]);
     return pill(place, [label], `note ${toneOf(label)}`);
   });
@@ -95,27 +99,27 @@ function drawThing(actor, places) {
 }
 
 function drawClient(name, places, moment) {
-  const last = Object.values(moment.state.calls).findLast(call => call.client === name);
+  const calls = Object.values(moment.state.calls).filter(call => call.client === name);
+  const waits = calls.some(call => !call.answer && call.member === calls.at(-1).member);  // It has given up on earlier members.
   return group(places[name], "client", svg("circle", { cy: -15, r: 9 }), svg("path", { d: "M-16 12a16 16 0 0 1 32 0z" }),
-    words(25, "caption", name), last && !last.answer && words(42, "waits", "waits …"));
+    words(25, "caption", name), waits && words(42, "waits", "waits …"));
 }
 
-function routeOf(flight, places, state) {  // From edge to edge. The two directions lie side by side.
+function routeOf(flight, places, state) {  // From edge to edge. The two directions lie side by side. A client's name is below it.
   const a = places[flight.sender], b = places[flight.to], length = Math.hypot(b[0] - a[0], b[1] - a[1]);
   const dx = (b[0] - a[0]) / length, dy = (b[1] - a[1]) / length;
-  const gap = name => state.actors[name]?.kind ? Math.min(70 / Math.abs(dx), 46 / Math.abs(dy)) : state.actors[name] ? RADIUS + 10 : 30;
+  const gap = name => state.actors[name]?.kind ? Math.min(70 / Math.abs(dx), 46 / Math.abs(dy)) : state.actors[name] ? RADIUS + 10 : 30 + 22 * Math.max(0, name === flight.sender ? dy : -dy);
   return [gap(flight.sender), length - gap(flight.to)].map(far => [a[0] + dx * far - dy * 9, a[1] + dy * far + dx * 9]);
 }
 
-function freePlace(a, b, size, taken) {  // The place at an arrow at which a label covers the least.
+function freePlace(a, b, size, obstacles, isOneWay) {  // The place at an arrow at which a label covers the least.
   const length = Math.hypot(b[0] - a[0], b[1] - a[1]), side = [(a[1] - b[1]) / length, (b[0] - a[0]) / length];
-  const covered = ([x, y]) => taken.reduce((sum, [u, v, width, height]) =>
-    sum + Math.max(0, (size[0] + width) / 2 + 2 - Math.abs(x - u)) * Math.max(0, (size[1] + height) / 2 + 2 - Math.abs(y - v)), 0);
-  const places = [.3, .55, .8].flatMap(away => [.4, .3, .5, .2, .6, .7, .1, .8].map(part => between(a, b, part).map((value, k) => value + side[k] * size[k] * away)))
-    .map(([x, y]) => [Math.max(size[0] / 2, Math.min(600 - size[0] / 2, x)), y]);
-  const best = places.reduce((one, other) => covered(other) < covered(one) ? other : one);
-  taken.push([...best, ...size]);
-  return best;
+  const overlap = (distance, one, other) => Math.max(0, Math.min(one, other, (one + other) / 2 + 2 - Math.abs(distance)));
+  const covered = ([x, y]) => obstacles.reduce((sum, [u, v, width, height]) => sum + overlap(x - u, size[0], width) * overlap(y - v, size[1], height), 0);
+  const distances = [.3, .55, .8, ...isOneWay ? [-.3, -.55, -.8] : []];  // The other side belongs to the arrow back.
+  const places = distances.flatMap(away => [.4, .3, .5, .2, .6, .7, .1, .8].map(part => between(a, b, part).map((value, k) => value + side[k] * size[k] * away)))
+    .map(place => onStage(place, size));
+  return places.reduce((one, other) => covered(other) < covered(one) ? other : one);
 }
 
 // A message moves with its label, and leaves an arrow. At the end, each arrow names its last messages.
@@ -131,7 +135,7 @@ function drawMessages(flights, places, { time, ended, state, clip }, taken) {
     } else if (flight.reach === 1 || (isUp(state.actors[flight.to]) && !(flight.lost && flight.start === null))) links.set(key, [...links.get(key) || [], flight]);
   }
   const drawn = [...links.values()].map(sent => {
-    const last = sent.at(-1), [a, b] = routeOf(last, places, state), tip = between(a, b, last.lost ? .42 : last.reach);
+    const last = sent.at(-1), [a, b] = routeOf(last, places, state), tip = between(a, b, last.lost ? .36 : last.reach);
     const head = svg("path", { d: last.lost ? "M-6 -6L6 6M-6 6L6 -6" : "M-10 -5L0 0L-10 5Z", class: "head", transform: `rotate(${Math.atan2(b[1] - a[1], b[0] - a[0]) * 180 / Math.PI})` });
     arrows.push(svg("g", ended ? "" : "earlier", styled(last, segment(a, tip, ""), group(tip, "", head))));
     taken.push([...tip, 22, 22]);
@@ -146,7 +150,11 @@ function drawMessages(flights, places, { time, ended, state, clip }, taken) {
     const key = `${last.sender} ${shown.map(labelText)}`;
     if (last.lost ? labelled.has(key) || links.size > 4 : labelled.has(key) && links.size > 5) continue;
     labelled.add(key);
-    labels.push(styled(last, pill(freePlace(a, tip, sizeOf(shown), taken), shown)));
+    // A label that lies on another arrow seems to belong to it.
+    const otherArrows = drawn.filter(other => other.last !== last).flatMap(other => Array.from({ length: 12 }, (_, k) => [...between(other.a, other.tip, k / 12), 5, 5]));
+    const size = sizeOf(shown), place = freePlace(a, tip, size, [...taken, ...otherArrows], !links.has(`${last.to}>${last.sender}`));
+    taken.push([...place, ...size]);
+    labels.push(styled(last, pill(place, shown)));
   }
   return [arrows, labels];
 }

@@ -33,6 +33,8 @@ class Labels:
                 return Label(name, "yes" if message.granted else "no", message.granted)
             case raft.Append(entries=()):
                 return Label("Heartbeat", f"commit {message.commit}" if self._about_logs else f"term {message.term}")
+            case paxos.Accept(values=()):
+                return Label("Heartbeat", f"chosen {message.chosen}")
             case raft.Appended(ok=False) | paxos.Nack():
                 return Label(name, "no", False)
             case raft.Appended(match=index) | paxos.Accepted(last=index):

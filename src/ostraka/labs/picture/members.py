@@ -88,7 +88,13 @@ class MemberStates:
 
     def _multipaxos(self, node: NodeId, role: str, replica: PaxosReplica) -> Actor:
         log = [
-            Cell(each.value.index, content, f"ballot {ballot_name(each.ballot)}", each.value.index <= replica.chosen)
+            Cell(
+                each.value.index,
+                content,
+                f"ballot {ballot_name(each.ballot)}",
+                committed=each.value.index <= replica.chosen,
+                unsaved=role == "leader" and each.value.index in replica.unsaved,  # Followers update this late.
+            )
             for each in replica.log.after(replica.log.base)
             if (content := content_of(each.value))
         ]

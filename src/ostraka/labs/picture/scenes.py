@@ -31,6 +31,7 @@ class Cell(Struct, frozen=True, omit_defaults=True):
     epoch: str  # Such as "term 2" or "ballot 2.3". PBFT has the entry's phase here.
     committed: bool  # As far as this member knows.
     tallies: tuple[Tally, ...] = ()
+    unsaved: bool = False  # A crash may lose it. Set only for a leader of Multi-Paxos.
 
 
 class Actor(Struct, frozen=True, omit_defaults=True):

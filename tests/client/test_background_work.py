@@ -5,16 +5,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
 from types import SimpleNamespace
 
+import pydantic
 import pytest
 
 from ostraka import recipes
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, AsyncTransaction, Client
-from ostraka.errors import Lost, NotSupported, OutcomeUnknown, PermissionDenied, TooLarge, Undone
+from ostraka.client.locks import wait_for_any
+from ostraka.errors import (
+    ConfigurationError,
+    LeaseNotFound,
+    Lost,
+    NotSupported,
+    OutcomeUnknown,
+    PermissionDenied,
+    TooLarge,
+    Undone,
+)
 from ostraka.recipes import AsyncElection, AsyncQueue, Saga, base, blocking, locks, saga_worker
 from ostraka.recipes import saga as sagas
 
@@ -303,3 +316,76 @@ def test_a_recipe_names_the_remedy_for_the_wrong_client():
                 getattr(recipes, name)(client._wrapped, *arguments)
             with pytest.raises(TypeError, match=f"with a Client, use {name}"):
                 getattr(recipes, f"Async{name}")(client, *arguments)
+
+
+class Price(pydantic.BaseModel, strict=True):
+    amount: Decimal = pydantic.Field(alias="Amount")
+    code: pydantic.SecretStr | None = None
+
+
+def test_data_and_results_can_be_declared_models_of_pydantic(member):
+    saga, price = Saga("s", data_type=Price), Price(Amount=Decimal("1.50"))
+
+    @saga.step
+    def double(step) -> list[Price]:
+        return [step.data, step.data]
+
+    with Client(member) as client:
+        saga.start(client, "1", price)
+        assert saga.run(client, "1") == {"double": [price, price]}
+        with pytest.raises(TypeError, match="data_type="):
+            Saga("s").start(client, "2", {"price": price})
+        with pytest.raises(ValueError, match="stars for the secret"):
+            saga.start(client, "2", Price(Amount=Decimal(1), code=pydantic.SecretStr("a")))
+
+
+def test_a_program_whose_class_does_not_fit_the_data_leaves_the_run_to_others(member):
+    newer = Saga("s", data_type=Price)
+    newer.step(lambda step: step.data.amount)
+    older = Saga("s")
+    older.step(lambda step: step.data["cents"])
+    with Client(member) as client:
+        older.start(client, "1", {"cents": 5})
+        with pytest.raises(ConfigurationError, match="does not fit data_type"):
+            newer.run(client, "1")
+        assert older.run(client, "1") == {"<lambda>": 5}
+
+
+async def test_background_work_goes_on_if_it_has_awaited_a_cancelled_future(member):
+    calls = []
+
+    async def job(argument):
+        calls.append(argument)
+        if len(calls) % 2:
+            future = asyncio.Future()
+            future.cancel()
+            await future
+
+    async with AsyncClient(member) as client:
+        saga = saga_of(job)
+        await saga.start(client, "1")
+        await wait_for_any(saga.work(client), until(lambda: saga.runs(client, "done")))
+        await AsyncElection(client, "e").lead(job)
+    assert len(calls) == 4
+
+
+async def test_ordinary_steps_do_not_wait_for_the_threads_of_the_loop(member):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    meeting = threading.Barrier(3, timeout=20)
+    saga = Saga("s", attempts=1)
+    saga.step(lambda step: meeting.wait())
+    async with AsyncClient(member) as client:
+        results = await asyncio.gather(*(saga.run(client, name) for name in "abc"))
+    assert {each["<lambda>"] for each in results} == {0, 1, 2}
+
+
+def test_mistakes_that_would_do_nothing_name_their_remedy(member):
+    with Client(member) as client, Client(member, keyspace="rows") as sharded:
+        with pytest.raises(TypeError, match="use an AsyncClient"):
+            client.transactional(fail)
+        with pytest.raises(LeaseNotFound, match="ttl="):
+            client.put("k", "v", lease=client.lease(60).id)
+        with pytest.raises(NotSupported, match="default keyspace"):
+            Saga("s").start(sharded, "1")
+        with pytest.raises(NotSupported, match="default keyspace"):
+            Saga("s").work(sharded)

@@ -199,3 +199,30 @@ def test_mistakes_name_their_cause(client):
     ):
         with pytest.raises(error, match=text):
             mistake()
+
+
+class Login(pydantic.BaseModel):
+    id: int = 1
+    passwords: list[pydantic.SecretStr] = []
+    key: pydantic.SecretBytes | None = None
+    cache: str = pydantic.Field("", exclude=True)
+
+
+@dataclass
+class Visit:
+    id: int
+    login: Login | None = None
+    score: float | None = None
+
+
+def test_a_row_that_would_lose_a_value_is_refused(client):
+    for row, reason in (
+        (Login(passwords=["a"]), r"secret at `\$.passwords\[0\]`"),
+        (Visit(1, Login(key=b"a")), r"secret at `\$.login.key`"),
+        (Visit(1, score=float("inf")), r"inf at `\$.score`"),
+    ):
+        with pytest.raises(ValueError, match=reason):
+            client.collection("visits", type(row), key="id").put(row)
+    visits = client.collection("visits", Visit, key="id")
+    visits.insert(Visit(1, Login(id=2, cache="omitted on purpose")))
+    assert visits.get(1) == Visit(1, Login(id=2))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import ssl
 import time
@@ -356,6 +357,8 @@ class Client(KV[AsyncClient]):
 
     def transactional(self, function: Function[Arguments, Answer]) -> Callable[Arguments, Answer]:
         """Run a function in a transaction, and again after a Conflict: see `AsyncClient.transactional`."""
+        if inspect.iscoroutinefunction(function):
+            raise TypeError("Client.transactional would not await this function: use an AsyncClient, or omit `async`")
 
         @wraps(function)
         def run(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:

@@ -53,6 +53,16 @@ def error_text(error: BaseException, prefix: str = "") -> str:
     return text.encode()[:MAX_FAILURE_BYTES].decode(errors="ignore")
 
 
+async def await_user(work: Awaitable[Answer]) -> Answer:
+    """Await a user's function. If it has awaited a cancelled task, that is its failure, and not the end of ours."""
+    try:
+        return await work
+    except asyncio.CancelledError as error:
+        if (task := asyncio.current_task()) is None or task.cancelling():
+            raise
+        raise RuntimeError("the function has awaited a cancelled task or future") from error
+
+
 async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]) -> Answer | None:
     """Repeat an attempt after each error that may pass, without a time limit. None: the client was closed."""
     try:

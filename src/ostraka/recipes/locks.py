@@ -19,7 +19,7 @@ from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete,
 from ostraka.client.locks import is_key_of, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner
-from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, log, through_outages
+from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, await_user, log, through_outages
 from ostraka.recipes.clients import async_client
 
 _READER_OR_WRITER: Final = re.compile(rb"(read/|write/)?-?[0-9a-f]+")
@@ -169,7 +169,7 @@ class AsyncElection(locks.AsyncElection):
         """
 
         async def work(leadership: AsyncLeadership) -> None:
-            await function(leadership)
+            await await_user(function(leadership))
 
         while (leadership := await self._win(value)) is not None:
             try:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.client import KeyValue
+from ostraka.client import KeyValue, typed_json
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.model.shapes import Shape
@@ -90,17 +90,24 @@ class RecordValues:
     def first(self, data: Any) -> Progress:
         """The first record of a run. Raises TypeError or ValueError if the data can't be saved."""
         if self._types[DATA] is not Any:
-            data = msgspec.json.decode(msgspec.json.encode(data), type=self._types[DATA])
+            given, data = data, typed_json.decode(typed_json.encode(data), self._types[DATA])
+            typed_json.require_kept(given, data)
         return self.with_value(Progress(), DATA, data)
 
     def with_value(self, progress: Progress, name: str, value: Any) -> Progress:
         """A record with this result or data. Raises TypeError or ValueError if JSON can't represent it."""
         shape = Shape(value)
-        plain = msgspec.json.decode(msgspec.json.encode(value))
+        plain = msgspec.json.decode(typed_json.encode(value))
         tagged = {key: each for key, each in progress.tagged.items() if key != name}
-        if not shape.is_restored(value, self._typed(name, plain)):
-            with contextlib.suppress(TypeError):  # Its class can't be named. Then all steps get the value of JSON.
+        if not shape.is_restored(value, restored := self._typed(name, plain)):
+            try:
                 tagged[name] = encode_tagged(value, self._home)
+            except TypeError:  # Its class can't be named. Then all steps get the value of JSON.
+                if name == DATA:
+                    restored = self._decode(DATA, plain)  # A step may have changed the data so that it does not fit.
+                if lost := _models(shape) - _models(Shape(restored)):
+                    raise TypeError(f"declare {min(lost)} with data_type=, or annotate the step's result") from None
+                typed_json.require_kept(value, restored)
         changed = {"data": plain} if name == DATA else {"results": progress.results | {name: plain}}
         return msgspec.structs.replace(progress, tagged=tagged, **changed)
 
@@ -111,16 +118,29 @@ class RecordValues:
     def value(self, progress: Progress, name: str) -> Any:
         """A new copy of a result or of the data. Raises ConfigurationError."""
         if name not in progress.tagged:
-            return self._typed(name, progress.data if name == DATA else progress.results[name])
+            return self._data(progress) if name == DATA else self._typed(name, progress.results[name])
         try:
             return decode_tagged(progress.tagged[name], self._home)
         except TypeError as error:
             raise ConfigurationError(f"{self._key} can't be read: {error}") from None
 
+    def _data(self, progress: Progress) -> Any:
+        try:
+            return self._decode(DATA, progress.data)
+        except (ValueError, msgspec.ValidationError) as error:  # With a dict, the steps would fail, and undo the run.
+            raise ConfigurationError(f"{self._key} does not fit data_type; new fields need defaults: {error}") from None
+
     def _typed(self, name: str, plain: Any) -> Any:
         """A copy of a value of JSON, with its declared type if it fits that. The result of a failed step does not."""
-        encoded = msgspec.json.encode(plain)
         try:
-            return msgspec.json.decode(encoded, type=self._types.get(name, Any))
-        except (TypeError, msgspec.ValidationError):
-            return msgspec.json.decode(encoded)
+            return self._decode(name, plain)
+        except (TypeError, ValueError, msgspec.ValidationError):
+            return msgspec.json.decode(msgspec.json.encode(plain))
+
+    def _decode(self, name: str, plain: Any) -> Any:
+        return typed_json.decode(msgspec.json.encode(plain), self._types.get(name, Any))
+
+
+def _models(shape: Shape) -> set[str]:
+    """The names of pydantic's models in a value."""
+    return {kind.__name__ for level in shape.types for kind in level if typed_json.is_model(kind)}

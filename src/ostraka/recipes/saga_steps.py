@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, get_type_hints
 
 from ostraka.client import AsyncTransaction, Delete, Put, Transaction
-from ostraka.recipes.base import time_after
+from ostraka.recipes.base import await_user, time_after
 
 if TYPE_CHECKING:
     import typing_extensions  # Type checkers have it. `typing` has defaults since Python 3.13.
@@ -112,8 +114,15 @@ def takes_transaction(act: Callable[..., Any]) -> bool:
 
 async def call(act: Callable[..., Any], *arguments: object) -> Any:
     """Call a step's function. An ordinary one runs in a thread, because the event loop must renew the lock."""
-    result = act(*arguments) if is_async(act) else await asyncio.to_thread(_in_thread, act, *arguments)
-    return await result if inspect.isawaitable(result) else result
+    if is_async(act):
+        result = act(*arguments)
+    else:
+        # The loop's own pool has few threads. Slow steps would delay the others, and the lookups of members' names.
+        thread = ThreadPoolExecutor(1, "ostraka-step")
+        running = thread.submit(contextvars.copy_context().run, _in_thread, act, *arguments)
+        thread.shutdown(wait=False)
+        result = await await_user(asyncio.wrap_future(running))
+    return await await_user(result) if inspect.isawaitable(result) else result
 
 
 def _in_thread(act: Callable[..., Any], *arguments: object) -> Any:

@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, TypeVar, get_args, get_origin, get_type_
 import msgspec
 import msgspec.inspect
 
+from ostraka.client import typed_json
 from ostraka.client.collections.keys import KeyField, Kind
 from ostraka.client.results import KeyValue
 
@@ -26,12 +27,11 @@ class RowType(Generic[Row]):
 
     def __init__(self, row_class: type[Row]) -> None:
         self._class: Final[Any] = row_class
-        self._is_pydantic: Final = hasattr(row_class, "model_validate_json")
         self._fields: Final = dict(self._declared_fields())
 
     def _declared_fields(self) -> Iterator[tuple[str, tuple[str, Any, Any]]]:
         """The name of each field, with its name in JSON, its annotation, and its default or None."""
-        if self._is_pydantic:
+        if typed_json.is_model(self._class):
             for name, info in self._class.model_fields.items():
                 yield (
                     name,
@@ -65,13 +65,9 @@ class RowType(Generic[Row]):
         """The JSON of a row. Raises TypeError or ValueError if it could not be read again."""
         if not isinstance(row, self._class):
             raise TypeError(f"the rows of this collection are {self._class.__name__}, not {type(row).__name__}")
-        model: Any = row
-        data: bytes = (
-            model.model_dump_json(by_alias=False, round_trip=True).encode()
-            if self._is_pydantic
-            else msgspec.json.encode(row)
-        )
-        self._decode(data, "the new row")  # Dataclasses and Structs don't check their fields.
+        data = typed_json.encode(row)
+        restored = self._decode(data, "the new row")  # Dataclasses and Structs don't check their fields.
+        typed_json.require_kept(row, restored)
         return data
 
     def decode(self, pair: KeyValue) -> Row:
@@ -80,11 +76,7 @@ class RowType(Generic[Row]):
 
     def _decode(self, data: bytes, name: object) -> Row:
         try:
-            row: Row = (
-                self._class.model_validate_json(data, by_alias=False, by_name=True)
-                if self._is_pydantic
-                else msgspec.json.decode(data, type=self._class)
-            )
+            row: Row = typed_json.decode(data, self._class)
         except (ValueError, msgspec.DecodeError) as error:
             raise ValueError(f"{name} is no valid {self._class.__name__}: {error}") from None
         return row

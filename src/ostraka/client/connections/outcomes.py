@@ -133,6 +133,8 @@ def error_of(endpoint: str, outcome: Outcome, writes: bool, size: int | None = N
         text += f" ({detail})"
     if not outcome.answered:
         return _unanswered(text, outcome, writes)
+    if _BY_TEXT.get(message) is errors.LeaseNotFound:
+        text += ": it has ended, or its `with` block has not begun; for a key that expires, use put(…, ttl=60)"
     named = getattr(errors, outcome.trailers.get("ostraka-error", ""), None)
     if isinstance(named, type) and issubclass(named, OstrakaError):
         return named(text)

@@ -98,3 +98,14 @@ async def test_transactions_on_one_key_wait_for_each_other(endpoint):
 
         assert sorted(await asyncio.gather(*map(book, range(20)))) == [0] * 5 + [*range(1, 16)]
     assert max(runs.values()) <= 4, runs
+
+
+def test_a_function_runs_again_after_a_compaction_between_its_reads(client):
+    @client.transactional
+    def copy(t):
+        if t.get("a") is None:
+            client.compact(client.put("a", "1").revision)
+        t.put("b", t.get("a").value)
+
+    copy()
+    assert client.get("b").value == b"1"

@@ -65,6 +65,10 @@ _SORT_FIELDS: Final = {
 }
 
 
+class SnapshotCompacted(Compacted, Conflict):
+    """A compaction has removed a transaction's snapshot. As after any conflict, another attempt may succeed."""
+
+
 class Attempts:
     """The attempts of one transaction. They share their age and a request id, so the cluster commits only one."""
 
@@ -381,7 +385,7 @@ class AsyncTransaction(AsyncBasicKV):
                 query.serializable = False
                 reply = await read()
         except Compacted as error:
-            raise Compacted(
+            raise SnapshotCompacted(
                 f"{error}: the transaction has taken too long, so its snapshot is gone, and nothing was written; "
                 "run it again, with less time after its first read"
             ) from None

@@ -36,11 +36,25 @@ TTL = 1
 class Recipe(Programs):
     """Base of the programs. `results`: the number of times that the recipe has worked."""
 
+    results_after_faults = 1
+
     def __init__(self, world, dice):
         super().__init__(world, dice)
         self.results = 0
         self.held = {}  # The locks and other things that each program has acquired, by its number.
         self.resource = Resource()
+
+    async def _probe(self):
+        """Members count as serving only when the recipe works again. The faults may leave it no time before."""
+        while not self.world.faults_ended:
+            await asyncio.sleep(0.1)
+        needed = self.results + self.results_after_faults
+        while self.results < needed and self.can_work():
+            await asyncio.sleep(0.1)
+        await super()._probe()
+
+    def can_work(self):
+        return True
 
     def acquired(self, number, owned, excludes=lambda other: True):
         """Record that a program owns something, and check that all others know about their loss."""
@@ -58,7 +72,7 @@ class Recipe(Programs):
             assert (resource or self.resource).highest_token == owned.token
 
     def check(self):
-        assert self.results, "the recipe has never worked"
+        assert self.results or not self.can_work(), "the recipe has never worked"
 
     def items(self):
         """The values of all items of the queue `jobs` after the run."""
@@ -310,9 +324,19 @@ class Ordering(Recipe):
         assert all(pair.version == 1 for pair in self.pairs(b"paid/").values()), "a payment was written twice"
 
 
-class Background(Recipe):
+class Committing(Recipe):
+    """Base of the programs with transactions, which a cluster with an old member refuses."""
+
+    results_after_faults = 10
+
+    def can_work(self):
+        return all(self.world.members[node].version >= commands.VERSION_12 for node in self.world.nodes)
+
+
+class Background(Committing):
     """A leader starts sagas, whose steps count, sleep and add items. Items count, or fail. Each count happens once."""
 
+    results_after_faults = 1
     number, had_two_leaders = 0, False
 
     async def program(self, client, number):
@@ -348,17 +372,18 @@ class Background(Recipe):
                     await t.add(b"counts/done/" + item.value, 1)
                     await item.done(transaction=t)
                     _ = 1 / (int(item.value) % 3)
+                self.results += 1
 
     def check(self):
         assert not self.had_two_leaders, "two functions ran with a leadership"
         assert all(pair.value == b"1" for pair in self.pairs(b"counts/").values()), "something was counted twice"
         sent, done = ([key[len(each) :] for key in self.pairs(each)] for each in (b"counts/sent/", b"counts/done/"))
         assert sorted(done + self.items()) == sorted(sent), "an item is lost or doubled"
-        assert sent, "the recipe has never worked"
+        assert done or not self.can_work(), "the recipe has never worked"
 
 
 PROGRAMS = [
     each
     for each in vars().copy().values()
-    if isinstance(each, type) and issubclass(each, Recipe) and each is not Recipe
+    if isinstance(each, type) and issubclass(each, Recipe) and each not in (Recipe, Committing)
 ]

@@ -12,28 +12,9 @@ import json
 from dataclasses import dataclass
 
 from ostraka.client import unique
-from ostraka.database.commands import VERSION_12
 from ostraka.errors import AlreadyExists, NotExecuted
 
-from .recipe_programs import Recipe
-
-
-class Committing(Recipe):
-    """Members count as serving only when transactions commit after the faults. So even a short run has some."""
-
-    async def _probe(self):
-        needed = 10
-        while not self.world.faults_ended or (self.results < needed and not self.has_old_member()):
-            if not self.world.faults_ended:
-                needed = self.results + 10
-            await asyncio.sleep(0.1)
-        await super()._probe()
-
-    def has_old_member(self):
-        return any(self.world.members[node].version < VERSION_12 for node in self.world.nodes)
-
-    def check(self):
-        assert self.results or self.has_old_member(), "no transaction was committed"
+from .recipe_programs import Committing
 
 
 class Paying(Committing):

@@ -10,6 +10,8 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.database import error_messages, results
 from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster import members
+from ostraka.database.machine import Database
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.reference import Reference, plain
 
@@ -65,6 +67,25 @@ def test_older_members_and_newer_ones_refuse_alike():
     database.do(c.ClusterVersion(c.VERSION_11))
     for command in (writing(c.Put(b"k")), c.ReserveKeys(b"id", 1, (), ())):
         assert database.do(command) == database.do(c.ForServer(command)) == error_messages.UNKNOWN_COMMAND
+
+
+def test_with_pbft_an_older_member_prevents_only_the_first_transaction():
+    database = LocalDatabase(DictTable())
+
+    def start(version):
+        database.database = Database(database.table, byzantine=True)
+        assert database.do(c.Publish(members.with_version(c.MemberInfo(1, "a", (), ()), version), 7)) == c.Done()
+
+    start(12)
+    start(11)
+    before = database.database.digest(database.table)
+    for command in (writing(c.Put(b"k")), c.ReserveKeys(b"id", 1, (), ())):
+        assert database.do(command) == error_messages.UNKNOWN_COMMAND
+    assert database.database.digest(database.table) == before
+    for version, revision in ((12, 2), (11, 3)):
+        start(version)
+        assert database.database.read(c.HasTransactions(), database.table)
+        assert database.do(writing(c.Put(b"k"))) == c.CommitDone(revision)
 
 
 def test_a_full_cluster_commits_only_deletions(database):

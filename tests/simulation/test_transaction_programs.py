@@ -24,8 +24,9 @@ def test_each_payment_is_executed_once(engine, nodes):
     assert len(world.workload.paid) > 10
 
 
-def test_a_cluster_with_an_older_member_refuses_commits_with_a_known_outcome():
-    world = World(1, workload=Paying, nodes=3, faults=[])
+@pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
+def test_a_cluster_with_an_older_member_refuses_commits_with_a_known_outcome(engine, nodes):
+    world = World(1, workload=Paying, consensus=ENGINES[engine], nodes=nodes, faults=[])
     world.members[world.nodes[0]].version = 11
     world.workload.client_faults = ()
     world.run(3 * SECOND)

@@ -75,7 +75,7 @@ class MemberInfo(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
-    learner: bool = False
+    learner: bool = False  # It has another meaning in a `Registration`: see `members.with_version`.
 
 
 class Registration(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -630,6 +630,10 @@ class LastCompaction(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     previous_revision: int  # The compact revision before it; -1: none.
     checksum: int = 0  # The checksum of all changes after `previous_revision`, up to the present compact revision.
+
+
+class HasTransactions(msgspec.Struct, frozen=True, gc=False):
+    """Ask if all members know `CommitTransaction` and `ReserveKeys`. Answer: a bool."""
 
 
 class AwaitsRevision(msgspec.Struct, frozen=True, gc=False):

@@ -3,8 +3,8 @@
 All state is in the table. An instance caches sessions, leases, users, the row `z` and the digest's sums of its table,
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
-`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, and `z zf` to `state`. Rows that begin with a zero byte belong to
-the node.
+`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, and `z zf zt` to `state`. Rows that begin with a zero byte
+belong to the node.
 """
 
 from __future__ import annotations
@@ -58,6 +58,7 @@ from ostraka.database.commands import (
     Failure,
     ForServer,
     ForUser,
+    HasTransactions,
     HistoryPage,
     InitialMembers,
     InKeyspace,
@@ -114,7 +115,14 @@ from ostraka.database.commands import (
 from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
-from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState, decode_state
+from ostraka.database.state import (
+    RESTORED_KEY,
+    STATE_KEY,
+    USES_TRANSACTIONS_KEY,
+    WITHOUT_HISTORY,
+    DatabaseState,
+    decode_state,
+)
 from ostraka.errors import NewerFormat, unreleased_format
 from ostraka.model.ids import SECOND, ClusterTime, NodeId
 from ostraka.model.machine import Application, Change, Outcome, Table
@@ -312,6 +320,8 @@ class Database:
                 return self._auth
             case ReadLastCompaction():
                 return compaction.last_compaction(table) or LastCompaction(self._state.compact_revision)
+            case HasTransactions():
+                return self._has_transactions()
             case AwaitsRevision():
                 return table.get(RESTORED_KEY) is not None
             case ListKeyspaces():
@@ -451,6 +461,19 @@ class Database:
             state.revision += 1
             self._changes += changes
         return done
+
+    def _has_transactions(self) -> bool:
+        if self._byzantine:  # PBFT clusters stay at version 1.
+            return self._table.get(USES_TRANSACTIONS_KEY) is not None or members.all_know_version_12(self._table)
+        return self._state.cluster_version >= VERSION_12
+
+    def _first_transaction(self, command: Command) -> Reply:
+        """Refuse a commit or a reservation as older members do, while there are any."""
+        if not self._has_transactions():
+            return error_messages.UNKNOWN_COMMAND
+        self._tracked.put(USES_TRANSACTIONS_KEY, b"")
+        self._choose_handlers()
+        return self._client_commands[type(command)](command)
 
     def _commit(self, command: CommitTransaction) -> Reply:
         writes = commits.validate(self._table, command, self._state.revision, self._state.compact_revision)
@@ -705,8 +728,8 @@ class Database:
         is_first_version = self._state.cluster_version < VERSION_11
         clients[InKeyspace] = self._refuse_unknown if is_first_version else self._change_permissions_in_keyspace
         clients |= {CommitTransaction: self._commit, ReserveKeys: self._notify}
-        if self._state.cluster_version < VERSION_12 and not self._byzantine:  # PBFT clusters stay at version 1.
-            clients |= dict.fromkeys((CommitTransaction, ReserveKeys), self._refuse_unknown)
+        if self._state.cluster_version < VERSION_12 and self._table.get(USES_TRANSACTIONS_KEY) is None:
+            clients |= dict.fromkeys((CommitTransaction, ReserveKeys), self._first_transaction)
         if self._alarms.has(AlarmKind.CORRUPT):
             clients |= dict.fromkeys((Put, DeleteRange, Compact, LeaseGrant, LeaseRevoke), self._refuse_as_corrupt)
             clients[Txn] = self._refuse_txn_as_corrupt

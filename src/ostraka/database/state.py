@@ -17,6 +17,9 @@ RESTORED_KEY: Final = b"zf"
 WITHOUT_HISTORY: Final = b"compacted"
 """The content of that row if the restore has removed the history. Otherwise it is empty."""
 
+USES_TRANSACTIONS_KEY: Final = b"zt"
+"""An empty row that a PBFT cluster has from its first transaction on. Then no faulty member can disable them."""
+
 
 class DatabaseState(msgspec.Struct, array_like=True):
     """The state that is not about a single key, lease, session or member. It is stored in the row `z`."""

@@ -218,6 +218,8 @@ class QuorumCalls(Calls):
                 # A faulty member has invented this session: nothing was executed in it.
                 self._forget(session)
                 continue
+            if reply == error_messages.UNKNOWN_COMMAND and path in (COMMIT, RESERVE):
+                raise NotExecuted(f"{self.name}: {error_messages.NO_TRANSACTIONS_YET.message}")
             if isinstance(reply, Failure):
                 if reply.outcome_unknown:
                     self._forget(session)

@@ -20,6 +20,7 @@ import msgspec
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
+    VERSION_12,
     AddMember,
     Alarm,
     ClusterVersion,
@@ -28,6 +29,7 @@ from ostraka.database.commands import (
     Failure,
     InitialMembers,
     KnownMembers,
+    MemberInfo,
     MemberVersion,
     Publish,
     Registration,
@@ -120,6 +122,19 @@ def set_version(table: TrackedTable, command: MemberVersion) -> Done | Failure:
         return error_messages.MEMBER_NOT_FOUND
     table.put(version_key(command.member), b"%d" % command.version)
     return Done()
+
+
+def with_version(info: MemberInfo, version: int) -> MemberInfo:
+    """The attributes that a member of a PBFT cluster publishes. They tell if it knows command version 12.
+
+    Older members refuse `MemberVersion` there. But they store the field `learner`, and neither set nor read it.
+    """
+    return msgspec.structs.replace(info, learner=version >= VERSION_12)
+
+
+def all_know_version_12(table: Table) -> bool:
+    """True unless a member of a PBFT cluster was an older release at its last start: see `with_version`."""
+    return all(each.member.learner for each in known_members(table).registrations)
 
 
 def set_initial(table: TrackedTable, command: InitialMembers) -> Done:

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import VERSION_12, CommitDone, CommitTransaction, Failure, ReadStatus, ReserveKeys
+from ostraka.database.commands import CommitDone, CommitTransaction, Failure, HasTransactions, ReserveKeys
 from ostraka.database.commits import needs_space
 from ostraka.database.error_messages import NO_TRANSACTIONS_YET
 from ostraka.server.kv.default import propose_write, request_of
@@ -34,7 +34,7 @@ class DefaultTransactions:
     def __init__(self, member: Member, reservations: Reservations) -> None:
         self._member: Final = member
         self._reservations: Final = reservations
-        self._has_version = member.group.byzantine  # PBFT clusters stay at version 1.
+        self._has_version = False
 
     def commit(self, rpc: Rpc, command: CommitTransaction, number: int) -> None:
         """Propose a commit in the caller's session. `number`: the request's number there, if it came on a stream."""
@@ -61,6 +61,6 @@ class DefaultTransactions:
     def _require_version(self) -> None:
         """Refuse at once, with an error that clients retry. After a wait here, they could not know the outcome."""
         if not self._has_version:
-            self._has_version = self._member.read(ReadStatus()).cluster_version >= VERSION_12
+            self._has_version = self._member.read(HasTransactions())
             if not self._has_version:
                 raise CallRefused(NO_TRANSACTIONS_YET, error="NotExecuted")

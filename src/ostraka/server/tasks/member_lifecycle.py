@@ -16,7 +16,7 @@ import msgspec
 from ostraka.backup.revisions import next_revision
 from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
 from ostraka.database import error_messages
-from ostraka.database.cluster.members import MemberAddress, MembershipStatus
+from ostraka.database.cluster.members import MemberAddress, MembershipStatus, with_version
 from ostraka.database.commands import (
     COMMAND_VERSION,
     VERSION_11,
@@ -192,7 +192,8 @@ class MemberLifecycle:
         self.has_only_tls: Callable[[], bool] = lambda: False
         self._birth: Final = birth
         self._peer_urls: Final = info.peer_urls
-        self._announcement: Final = encode(Publish(info, host.identity.disk))
+        published = with_version(info, version) if group.byzantine else info
+        self._announcement: Final = encode(Publish(published, host.identity.disk))
         self._is_registered = False  # True once the registration was accepted or refused.
         self._settings: Final = settings
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.

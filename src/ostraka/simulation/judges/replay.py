@@ -182,6 +182,9 @@ class Replay:
         if isinstance(command, (*_AUTH, commands.ForUser)) and self._auth.version < commands.VERSION_11:
             assert done == error_messages.UNKNOWN_COMMAND, f"{command} was executed with older members: {done}"
             return
+        is_early = isinstance(command, commands.CommitTransaction) and self._auth.version < commands.VERSION_12
+        if is_early and done == error_messages.UNKNOWN_COMMAND:
+            return  # A member of a PBFT cluster is too old.
         if isinstance(command, commands.ForUser):
             caller, command = Caller(command.user, command.auth_revision), command.command
         if isinstance(command, _AUTH + _MODELLED) and not isinstance(command, _UNCHECKED):

@@ -17,6 +17,9 @@ from ostraka.database.commands import (
     COMMAND_VERSION,
     AuthEnable,
     ClusterVersion,
+    Code,
+    CommitDone,
+    CommitTransaction,
     Compact,
     DeleteRange,
     Failure,
@@ -156,6 +159,16 @@ def test_the_first_member_that_starts_raises_the_revision(backup_file, mark_comp
     assert copy.do(Put(b"b", b"")).revision == begin + 1
     assert isinstance(copy.read(**EVERYTHING, revision=begin - 1), Failure) == mark_compacted
     assert copy.read(**EVERYTHING, revision=begin).count == 1
+
+
+@pytest.mark.parametrize("bump", [None, 1000])
+def test_a_transaction_that_has_read_a_lost_change_has_a_conflict(backup_file, bump):
+    copy = restored(open_backup(backup_file), bump)
+    copy.do(RaiseRevision(10**15))
+    first, reads = copy.read(**EVERYTHING).revision, ((b"lost", b""),)
+    for member in (copy, LocalDatabase(copy.table)):
+        assert member.do(CommitTransaction(first - 1, reads, (Put(b"k"),))).code == Code.ABORTED
+        assert member.do(CommitTransaction(first, reads, ())) == CommitDone(first)
 
 
 def test_a_backup_keeps_a_revision_that_was_raised_without_a_change(backup_file, tmp_path):

@@ -25,7 +25,7 @@ from ostraka.database import compaction, lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import COMMAND_VERSION, KeyValue
 from ostraka.database.digest import TrackedTable
-from ostraka.database.state import RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState
+from ostraka.database.state import FIRST_REVISION_KEY, RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Table
@@ -104,6 +104,8 @@ def raise_revision(
     if mark_compacted:
         state.sweep_from = state.sweep_from or compaction.sweep_start(state.compact_revision)
         state.compact_revision = state.revision
+    elif bump:
+        table.put(FIRST_REVISION_KEY, b"%d" % state.revision)
     while state.sweep_from is not None:
         state.sweep_from = compaction.sweep(
             TrackedTable(table), state.sweep_from, state.compact_revision, COMMIT_CHANGES

@@ -20,11 +20,14 @@ from ostraka.model.machine import TableView
 _Add: Final = Add
 
 
-def validate(table: TableView, commit: CommitTransaction, revision: int, compact_revision: int) -> Txn | Failure:
-    """The transaction that executes a commit's writes, or the reason to refuse it. `revision`: the store's."""
+def validate(table: TableView, commit: CommitTransaction, revision: int, oldest: int) -> Txn | Failure:
+    """The transaction that executes a commit's writes, or the reason to refuse it.
+
+    `revision`: the store's. `oldest`: before this revision, a compaction or a restore may have removed changes.
+    """
     if commit.revision > revision:
         return error_messages.FUTURE_REVISION
-    if commit.reads and commit.revision < compact_revision:  # The compaction may have removed a deletion.
+    if commit.reads and commit.revision < oldest:
         return error_messages.SNAPSHOT_COMPACTED
     cost = Cost()
     for key, range_end in commit.reads:

@@ -148,7 +148,8 @@ NO_TRANSACTIONS_YET = Failure(
     "announced; start all members with the newest version of Ostraka, and try again; nothing was done",
 )
 SNAPSHOT_COMPACTED = Failure(
-    Code.ABORTED, "ostraka: the transaction's revision was compacted, so it was not executed: run it again"
+    Code.ABORTED,
+    "ostraka: the transaction's revision was compacted or precedes a restore, so it was not executed: run it again",
 )
 
 

@@ -3,7 +3,7 @@
 All state is in the table. An instance caches sessions, leases, users, the row `z` and the digest's sums of its table,
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
-`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, and `z zf zt` to `state`. Rows that begin with a zero byte
+`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, and `z zf zg zt` to `state`. Rows that begin with a zero byte
 belong to the node.
 """
 
@@ -116,6 +116,7 @@ from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
 from ostraka.database.state import (
+    FIRST_REVISION_KEY,
     RESTORED_KEY,
     STATE_KEY,
     USES_TRANSACTIONS_KEY,
@@ -242,6 +243,7 @@ class Database:
         row = table.get(STATE_KEY)
         self._state = DatabaseState() if row is None else decode_state(row)
         self._require_supported(self._state.cluster_version)
+        self._first_revision = int(table.get(FIRST_REVISION_KEY) or b"-1")
         keyspaces.require_released(table)
         self._sessions, self._digest = Sessions(self._tracked), StateDigest(self._tracked)
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
@@ -476,7 +478,8 @@ class Database:
         return self._client_commands[type(command)](command)
 
     def _commit(self, command: CommitTransaction) -> Reply:
-        writes = commits.validate(self._table, command, self._state.revision, self._state.compact_revision)
+        oldest = max(self._state.compact_revision, self._first_revision)
+        writes = commits.validate(self._table, command, self._state.revision, oldest)
         # The handler of `Txn` knows the alarms.
         done = writes if isinstance(writes, Failure) else self._client_commands[Txn](writes)
         if command.reservation and not (isinstance(done, Failure) and done.code == Code.ABORTED):
@@ -514,6 +517,9 @@ class Database:
             state.revision = max(state.revision, command.revision)
             if row == WITHOUT_HISTORY:
                 self._compact(Compact(state.revision))
+            else:
+                self._first_revision = state.revision
+                self._tracked.put(FIRST_REVISION_KEY, b"%d" % state.revision)
             self._notices.append(command)
         return Done()
 

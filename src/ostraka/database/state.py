@@ -17,6 +17,9 @@ RESTORED_KEY: Final = b"zf"
 WITHOUT_HISTORY: Final = b"compacted"
 """The content of that row if the restore has removed the history. Otherwise it is empty."""
 
+FIRST_REVISION_KEY: Final = b"zg"
+"""A row with the revision to which a restore has raised the store, in decimal, if the restore has kept the history."""
+
 USES_TRANSACTIONS_KEY: Final = b"zt"
 """An empty row that a PBFT cluster has from its first transaction on. Then no faulty member can disable them."""
 

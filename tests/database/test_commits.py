@@ -16,7 +16,7 @@ from ostraka.model.requests import Request
 from ostraka.simulation.judges.reference import Reference, plain
 
 from .dict_table import DictTable
-from .local_database import LocalDatabase
+from .local_database import LocalDatabase, entry
 
 KEYS = [bytes([key]) for key in b"abcdef"]
 
@@ -101,14 +101,29 @@ def test_the_work_of_a_validation_is_limited(database, monkeypatch):
     assert database.do(c.CommitTransaction(2, ((b"a", b"z"),) * 2, ())) == error_messages.READS_TOO_MANY
 
 
-def test_a_user_needs_the_permissions_for_all_reads_and_writes(database):
+@pytest.fixture
+def revision(database):
+    """The auth revision, after ada has got her permissions."""
     for name in ("root", "ada"):
         for command in (c.UserAdd(name), c.RoleAdd(name), c.UserGrantRole(name, name)):
             database.do(command)
     for kind, key in enumerate((b"read", b"write", b"both")):
         database.do(c.RoleGrantPermission("ada", c.Permission(key, b"", kind)))
     database.do(c.AuthEnable())
-    revision = database.database.read(ReadAuth(), database.table).revision
+    return database.database.read(ReadAuth(), database.table).revision
+
+
+def test_a_user_reserves_only_keys_that_she_may_write(database, revision):
+    def reserved(*keys):
+        command = c.ForUser("ada", revision, c.ReserveKeys(b"id", 1, tuple((key, b"") for key in keys), ()))
+        outcome = database.database.apply(entry(99, (Request(c.encode(command)),)), database.table)
+        return [notice.reads for notice in outcome.notices]
+
+    assert reserved(b"read") == []
+    assert reserved(b"read", b"both") == [((b"both", b""),)]
+
+
+def test_a_user_needs_the_permissions_for_all_reads_and_writes(database, revision):
     for command in (
         c.CommitTransaction(1, ((b"write", b""),), ()),
         writing(c.Put(b"read")),

@@ -6,10 +6,25 @@ from functools import partial
 
 import pytest
 
-from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Put, ReserveKeys, Txn
+from ostraka.api import etcd
+from ostraka.database.commands import (
+    VERSION_12,
+    Add,
+    ClusterVersion,
+    CommitTransaction,
+    DeleteRange,
+    LeaseExpire,
+    Put,
+    ReserveKeys,
+    Txn,
+    encode,
+)
 from ostraka.model.machine import Outcome
+from ostraka.model.requests import Request
 from ostraka.server.kv.reservations import MAX_RESERVATIONS, RESERVATION_TIMEOUT, Reservations
 from tests.node.scripted import ManualClock
+
+from .scripted import World
 
 
 class Queue:
@@ -74,3 +89,39 @@ def test_reservations_are_limited_in_time_and_number():
     assert queue.answered == [0, MAX_RESERVATIONS]
     queue.clock.advance(2 * RESERVATION_TIMEOUT)
     assert len(queue.answered) == MAX_RESERVATIONS + 1 and not queue.reservations.by_id
+
+
+def test_repeated_reservations_delay_a_write_for_only_one_timeout():
+    queue = Queue()
+    queue.reserve(9, b"k")
+    queue.write(Put(b"k"))
+    for older in range(4):
+        assert Put(b"k") not in queue.answered
+        queue.reserve(9, b"k")
+        queue.reserve(older, b"k")
+        queue.clock.advance(RESERVATION_TIMEOUT // 4)
+    assert Put(b"k") in queue.answered
+
+
+def test_locks_and_the_end_of_leases_do_not_wait():
+    world = World()
+
+    def call(path, request):
+        outcomes = world.call(path, request)
+        world.settle()
+        return [each.status for each in outcomes]
+
+    def execute(command):
+        world.group.propose(Request(encode(command)), lambda reply, error: None)
+        world.settle()
+
+    execute(ClusterVersion(VERSION_12))
+    for lease, ttl in ((1, 5), (2, 60)):
+        call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=ttl))
+    world.host.time += 3 * RESERVATION_TIMEOUT
+    execute(ReserveKeys(b"id", 1, ((b"a", b"z"),), ()))
+    assert call("/v3lockpb.Lock/Lock", etcd.LockRequest(name=b"l", lease=1)) == [0]
+    execute(LeaseExpire((1,)))
+    assert call("/v3lockpb.Lock/Lock", etcd.LockRequest(name=b"l", lease=2)) == [0]
+    assert call("/v3lockpb.Lock/Unlock", etcd.UnlockRequest(key=b"l/2")) == [0]
+    assert call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"l/2")) == []

@@ -486,6 +486,14 @@ class Database:
             self._notices.append(command)
         return CommitDone(done.revision) if isinstance(done, TxnDone) else done
 
+    def _reserve(self, command: ReserveKeys) -> Reply:
+        """Announce a reservation. A user can delay other writers only where it may write itself."""
+        if self._auth.enabled:
+            caller = _Caller(self._user, self._auth.revision)
+            reads = [(key, end) for key, end in command.reads if self._auth.write_error(caller, key, end) is None]
+            command = msgspec.structs.replace(command, reads=tuple(reads))
+        return self._notify(command) if command.reads or command.writes else Done()
+
     def _compact(self, command: Compact) -> Reply:
         state = self._state
         if command.revision <= state.compact_revision:
@@ -733,7 +741,7 @@ class Database:
         clients |= {DeleteRange: self._delete_range, Compact: self._compact, LeaseRevoke: self._revoke}
         is_first_version = self._state.cluster_version < VERSION_11
         clients[InKeyspace] = self._refuse_unknown if is_first_version else self._change_permissions_in_keyspace
-        clients |= {CommitTransaction: self._commit, ReserveKeys: self._notify}
+        clients |= {CommitTransaction: self._commit, ReserveKeys: self._reserve}
         if self._state.cluster_version < VERSION_12 and self._table.get(USES_TRANSACTIONS_KEY) is None:
             clients |= dict.fromkeys((CommitTransaction, ReserveKeys), self._first_transaction)
         if self._alarms.has(AlarmKind.CORRUPT):

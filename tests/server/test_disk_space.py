@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database.commands import Put, encode
+from ostraka.database.commands import VERSION_12, ClusterVersion, Put, encode
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
@@ -183,6 +183,24 @@ def test_the_status_shows_the_size_that_counts_for_the_quota():
     scene = Scene(quota=1000)
     scene.used = 123
     assert scene.world.decided(STATUS, b"").dbSizeInUse == 123
+
+
+def test_a_commit_above_the_quota_may_only_delete():
+    scene = Scene(quota=1000)
+    world = scene.world
+    world.group.propose(Request(encode(ClusterVersion(VERSION_12))), lambda reply, error: None)
+    client = world.decided("/ostraka.v1.Sessions/Register", etcd.RegisterRequest()).client
+
+    def commit(number, **write):
+        session = {"ostraka-client": str(client), "ostraka-request": str(number), "ostraka-acked": "0"}
+        ask = etcd.CommitRequest(request=bytes(16), writes=[write])
+        outcomes = world.call("/ostraka.v1.Transactions/Commit", ask, **session)
+        world.settle()
+        return outcomes[0].status, outcomes[0].message
+
+    assert commit(1, key=b"k", value=b"v") == (0, "")
+    assert commit(2, key=b"k", value=bytes(1001)) == commit(3, key=b"k" * 1001, add=True) == NO_SPACE
+    assert commit(4, key=b"k" * 1001, delete=True) == (0, "")
 
 
 def test_a_quota_acts_like_a_smaller_disk(caplog):

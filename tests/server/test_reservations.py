@@ -100,6 +100,7 @@ def test_repeated_reservations_delay_a_write_for_only_one_timeout():
         queue.reserve(9, b"k")
         queue.reserve(older, b"k")
         queue.clock.advance(RESERVATION_TIMEOUT // 4)
+        queue.clock.run()
     assert Put(b"k") in queue.answered
 
 

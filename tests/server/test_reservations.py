@@ -99,8 +99,7 @@ def test_repeated_reservations_delay_a_write_for_only_one_timeout():
         assert Put(b"k") not in queue.answered
         queue.reserve(9, b"k")
         queue.reserve(older, b"k")
-        queue.clock.advance(RESERVATION_TIMEOUT // 4)
-        queue.clock.run()
+        queue.clock.advance(queue.clock.now() + RESERVATION_TIMEOUT // 4)
     assert Put(b"k") in queue.answered
 
 

@@ -307,17 +307,7 @@ class Database:
             case ListMembers():
                 return members.known_members(table)
             case ReadStatus():
-                state = self._state
-                sweeping = state.sweep_from is not None
-                return DatabaseStatus(
-                    state.revision,
-                    state.compact_revision,
-                    state.cluster_version,
-                    sweeping,
-                    state.full_members,
-                    self._is_full(),
-                    tuple(sorted({*self._alarms.raised, *((AlarmKind.NOSPACE, each) for each in state.full_members)})),
-                )
+                return self._status()
             case ReadAuth():
                 return self._auth
             case ReadLastCompaction():
@@ -434,6 +424,19 @@ class Database:
         """Execute an operation that may have large results, as the only one of a transaction."""
         done = self._txn(Txn((), (operation,)))
         return done.responses[0] if isinstance(done, TxnDone) else done
+
+    def _status(self) -> DatabaseStatus:
+        state = self._state
+        sweeping = state.sweep_from is not None
+        return DatabaseStatus(
+            state.revision,
+            state.compact_revision,
+            state.cluster_version,
+            sweeping,
+            state.full_members,
+            self._is_full(),
+            tuple(sorted({*self._alarms.raised, *((AlarmKind.NOSPACE, each) for each in state.full_members)})),
+        )
 
     def _history(self, query: ReadHistory) -> HistoryPage:
         state = self._state

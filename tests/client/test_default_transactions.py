@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from ostraka.client import AsyncClient, Client
+from ostraka.client import AsyncClient, Client, transactions
 from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
 
 pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
@@ -98,6 +98,35 @@ async def test_transactions_on_one_key_wait_for_each_other(endpoint):
 
         assert sorted(await asyncio.gather(*map(book, range(20)))) == [0] * 5 + [*range(1, 16)]
     assert max(runs.values()) <= 4, runs
+
+
+async def test_more_transactions_than_a_member_has_reservations_all_commit(endpoint):
+    async with AsyncClient(endpoint, timeout=30) as client:
+        await client.put("n", "0")
+
+        @client.transactional
+        async def count(t):
+            await t.put("n", str(int((await t.get("n")).value) + 1))
+
+        await asyncio.gather(*(count() for _ in range(500)))
+        assert (await client.get("n")).value == b"500"
+
+
+def test_a_function_with_the_last_slot_can_wait_for_another_transaction(endpoint, monkeypatch):
+    monkeypatch.setattr(transactions, "MAX_RESERVING", 1)
+    monkeypatch.setattr(transactions, "SLOT_TIMEOUT", 0.05)
+    with Client(endpoint, timeout=30) as client:
+
+        @client.transactional
+        def write(t, key):
+            if t.get(key) is None:
+                client.put(key, "a conflict")
+            elif key == "outer":
+                write("inner")
+            t.put(key, "done")
+
+        write("outer")
+        assert [pair.value for pair in client.get_prefix("").kvs] == [b"done", b"done"]
 
 
 def test_a_function_runs_again_after_a_compaction_between_its_reads(client):

@@ -49,6 +49,8 @@ MAX_ATTEMPTS: Final = 50  # Maximum number of executions of a function with `tra
 RESERVE_AFTER: Final = 4  # Conflicts after which keys are reserved in a sharded keyspace. In the default one: 1.
 FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds before the second execution. It doubles for each further one.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
+MAX_RESERVING: Final = 16  # Transactions of one client that await or hold a reservation in the default keyspace.
+SLOT_TIMEOUT: Final = 4.0  # Seconds after which members have ended a reservation: two to await it, and two to hold it.
 
 MAX_CONCURRENT_READS: Final = 1000
 """Maximum number of concurrent requests for one query whose range contains keys that the transaction has written."""
@@ -88,6 +90,32 @@ class Attempts:
         return random.uniform(0, min(FIRST_RETRY_PAUSE * 2 ** (self.failed - 1), MAX_RETRY_PAUSE))
 
 
+class ReservationSlots:
+    """Limits the reservations of one client. Further transactions wait here, in order.
+
+    Members drop reservations that are too many, or wait too long. The commits of these transactions would wait for the
+    holder, and fill the session's window, in which the holder's own commit needs room.
+    """
+
+    def __init__(self) -> None:
+        self._free: Final = asyncio.Semaphore(MAX_RESERVING)
+        self._timers: Final[dict[Attempts, asyncio.TimerHandle]] = {}
+
+    async def acquire(self, attempts: Attempts) -> None:
+        """Wait for a slot, or renew it. It expires, since its function may wait for another transaction."""
+        if attempts in self._timers:
+            self._timers[attempts].cancel()
+        else:
+            await self._free.acquire()
+        self._timers[attempts] = asyncio.get_running_loop().call_later(SLOT_TIMEOUT, self.release, attempts)
+
+    def release(self, attempts: Attempts) -> None:
+        """Free this transaction's slot, if it has one."""
+        if (timer := self._timers.pop(attempts, None)) is not None:
+            timer.cancel()
+            self._free.release()
+
+
 class CommitSessions:
     """The sessions of one client in which the default keyspace executes each commit once.
 
@@ -98,6 +126,7 @@ class CommitSessions:
         self._calls: Final = calls
         self._unreserved: Final = AsyncSession(calls)
         self._reserved: Final = AsyncSession(calls)
+        self.slots: Final = ReservationSlots()
 
     async def commit(self, request: Any) -> Any:
         """Send a `CommitRequest` until its outcome is known."""
@@ -162,7 +191,17 @@ class AsyncTransaction(AsyncBasicKV):
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         """Commit, unless the block has raised an exception."""
-        self._open = False
+        self._open = keeps_reservation = False
+        try:
+            await self._end(kind)
+        except Conflict:
+            keeps_reservation = True  # Others wait for it, so its next attempt must not queue behind them.
+            raise
+        finally:
+            if not keeps_reservation:
+                self._sessions.slots.release(self._attempts)
+
+    async def _end(self, kind: type[BaseException] | None) -> None:
         if kind is None and self._writes:
             await self._commit()
         elif self._reservation and (kind is None or issubclass(kind, Exception)):  # A cancelled task must end at once.
@@ -212,6 +251,8 @@ class AsyncTransaction(AsyncBasicKV):
 
     async def _reserve(self, last: Any) -> None:
         """Wait for the keys that the last attempt has read and written, so that this one has no conflict."""
+        if not self._is_sharded:
+            await self._sessions.slots.acquire(self._attempts)
         request = etcd.ReserveRequest(
             first_revision=last.first_revision,
             request=last.request,

@@ -56,10 +56,10 @@ class Mail:
     text: str
 
 
-client = AsyncClient()  # It reads OSTRAKA_ENDPOINTS.
+client = AsyncClient()  # The client reads OSTRAKA_ENDPOINTS.
 products = client.collection("products", Product, key="name")
 orders = client.collection("orders", Order, key="id", indexes=["customer"])
-payments = client.collection("payments", Payment, key="request")  # It plays the bank, outside of our transactions.
+payments = client.collection("payments", Payment, key="request")  # A simulated bank, outside of our transactions.
 outbox = client.collection("outbox", Mail, key="id")
 mails = AsyncQueue(client, "mails", ttl=TTL, timeout=None)
 checkout = Saga("checkout", ttl=TTL, data_type=Purchase)

@@ -102,7 +102,7 @@ def test_a_page_without_a_count_does_not_change_later_counts(world):
 def test_a_backward_page_without_a_count_reads_only_its_keys(world, revision):
     world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=b"k%05d" % (KEYS - 2)))
     request = all_keys(limit=3, sort_order="DESCEND", revision=revision)
-    page = world.decided(RANGE, request, **{ranges.UNCOUNTED: "1"})  # It needs no further turn.
+    page = world.decided(RANGE, request, **{ranges.UNCOUNTED: "1"})  # The read needs no further turn.
     assert page.more and page.kvs == asked(world, request).kvs
 
 

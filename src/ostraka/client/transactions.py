@@ -265,7 +265,7 @@ class AsyncTransaction(AsyncBasicKV):
             self._snapshot, self._reservation = reply.header.revision, reply.reservation
 
     async def _commit(self) -> None:
-        if self._is_sharded:  # Its groups can't add.
+        if self._is_sharded:  # The groups of a sharded keyspace can't add.
             await self._compute_sums(list(self._writes), None)
         ttls = sorted({write.ttl for write in self._writes.values() if write.ttl})
         leases = dict(

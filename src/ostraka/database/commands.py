@@ -75,7 +75,7 @@ class MemberInfo(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
-    learner: bool = False  # It has another meaning in a `Registration`: see `members.with_version`.
+    learner: bool = False  # This flag has another meaning in a `Registration`: see `members.with_version`.
 
 
 class Registration(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -64,7 +64,7 @@ class Workers(Programs):
         for number in (1, 2):
             state = "paused" if number == self._paused and number not in self.writes else "running"
             facts = {"token": str(self.tokens.get(number, "–"))}
-            if number == self._paused:  # It can't release the lock, so a later holder shows that its lease has expired.
+            if number == self._paused:  # A paused holder can't unlock, so a later holder means its lease expired.
                 facts["lease"] = "valid" if number == [*self.tokens][-1] else "expired"
             actors.append(Actor(f"worker {number}", state, facts, "thing"))
         return [*actors, Actor("file", "", {"report of": f"worker {self.writes[-1]}" if self.writes else "–"}, "thing")]

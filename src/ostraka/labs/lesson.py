@@ -36,7 +36,7 @@ class Step(NamedTuple):
     explained: Explained
     actors: Sequence[Actor]
     clip: Clip
-    cluster: LabCluster  # It is in this step's state until the lab continues.
+    cluster: LabCluster  # The cluster stays in this step's state until the lab continues.
     messages: Collection[str] | None = None  # The messages that the picture shows. None: those of the lab.
 
 
@@ -157,7 +157,7 @@ class SimulatedCluster:
         self._cut: set[tuple[NodeId, NodeId]] = set()
         self._members: Final = MemberStates(self.world, subject)
         self._pictured: Final = self.world.workload if isinstance(self.world.workload, HasActors) else None
-        self.world.network.add_rewrite(self._keep_content)  # It sees a frame after a traitor has changed it.
+        self.world.network.add_rewrite(self._keep_content)  # This hook runs after a traitor has changed the frame.
         self.world.start()
         self.skip()
 

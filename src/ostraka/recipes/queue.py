@@ -58,7 +58,7 @@ class FailedItem(msgspec.Struct, frozen=True):
     """An item that has used all its attempts."""
 
     id: str
-    """Its name for `retry` and `discard`."""
+    """The item's name for `retry` and `discard`."""
     value: bytes
     """The value that was added."""
     attempts: int

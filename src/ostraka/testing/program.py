@@ -17,13 +17,13 @@ from ostraka.testing.server import prepare
 def run(options: dict[str, Any], command: list[str]) -> None:
     """Run a program as `python` does. `options` replace the program's own arguments of `Node`."""
     prepare(Path(options["data_dir"]))
-    from ostraka.embed.node import Node  # It imports the class of the server, which `prepare` has replaced.
+    from ostraka.embed.node import Node  # This module imports the server's class, which `prepare` has replaced.
 
     create = Node.__init__
 
     def create_member(node: Node, *objects: Any, **own: Any) -> None:
         for name in ("peer_tls", "client_tls", "node_key", "cluster_keys", "wal_dir", "address", "join"):
-            own.pop(name, None)  # They belong to the user's own machines.
+            own.pop(name, None)  # These options are for the user's own machines.
         create(node, *objects, **(own | options))
 
     Node.__init__ = create_member  # type: ignore[assignment, method-assign]

@@ -57,7 +57,7 @@ class Gateway:
                 self.router.stream(path, lambda call: _KeepAlives(self, call))
             elif path == WATCH:
                 self.router.stream(path, lambda call: _Watches(calls, call))
-            elif path in TRANSLATIONS and path not in (COMMIT, RESERVE):  # These need the caller's own session.
+            elif path in TRANSLATIONS and path not in (COMMIT, RESERVE):  # Both need the caller's own session.
                 self.router.unary(path, self._reply)
             elif method.client_streaming or method.server_streaming:
                 self.router.stream(path, self._refuse_stream)

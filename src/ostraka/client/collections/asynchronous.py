@@ -245,7 +245,7 @@ class AsyncCollection(Generic[Row]):
                 await self._require_ready(self._transaction, () if index is None else (index,))
             return self._transaction
         while True:
-            t = await self._client.transaction().__aenter__()  # It only reads, so it needs no end.
+            t = await self._client.transaction().__aenter__()  # A read-only transaction needs no exit.
             if index is None or await self._indexes.is_ready(t, index):
                 return t
             await self.build_indexes()

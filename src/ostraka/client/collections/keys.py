@@ -29,9 +29,9 @@ _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 class KeyField(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A field of a row's key, or of an index."""
 
-    name: str  # Its name in JSON.
+    name: str  # The field's name in JSON.
     kind: Kind = "json"
-    default: Any = None  # Its value in rows that lack it.
+    default: Any = None  # The value for rows that lack this field.
 
 
 def values_of(fields: Sequence[KeyField], document: Mapping[str, Any]) -> list[Any]:

@@ -50,7 +50,7 @@ class RowType(Generic[Row]):
             yield field.name, (field.encode_name, hints[field.name], default)
 
     def key_fields(self, names: Names) -> tuple[KeyField, ...]:
-        """These fields, for a key or an index. Raises ValueError."""
+        """Describe the named fields for a key or an index. Raises ValueError."""
         fields = []
         for name in (names,) if isinstance(names, str) else names or ("",):
             if name not in self._fields:

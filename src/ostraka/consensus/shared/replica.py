@@ -42,7 +42,7 @@ class BaseReplica:
 
         self.leading: Leadership | None = None  # The replica's role if it leads, otherwise None.
         self.campaign_at: Instant | None = None
-        self.failover: Failover | None = None  # It ends when the election timer is reset.
+        self.failover: Failover | None = None  # A failover ends when the election timer is reset.
         # The members connected since the restart, including this one. None: the election timer was reset since then.
         self.connected: set[NodeId] | None = None
         self.peers: frozenset[NodeId] = frozenset()

@@ -64,7 +64,7 @@ class _RunningHandler(PendingCall):
         except Exception as unexpected:  # noqa: BLE001
             self._abort(unexpected)
         if error is not None:
-            error.__traceback__ = None  # Its frames refer to the error, so this cycle would keep the request.
+            error.__traceback__ = None  # The traceback refers to the error; this cycle would keep the request.
 
     def time_out(self) -> None:
         self.resume(self._number, None, CallTimedOut(self.timeout_refusal()))
@@ -82,7 +82,7 @@ class _RunningHandler(PendingCall):
             self.stop_timeout()
             rpc.refuse(refused.refusal, refused.detail, refused.error)
         except OstrakaError as raised:
-            if raised is not error:  # It is not the step's error, so its text may be wrong about what was done.
+            if raised is not error:  # An error that is not the step's may be wrong about what was done.
                 raise raised
             self.stop_timeout()
             if self._kind is Coordinate:

@@ -258,7 +258,7 @@ class Buckets:
         while (bucket := self._open_bucket(name)) is None:
             if name not in [each.name for each in _known(self.member).buckets]:
                 raise CallRefused(missing)
-            yield Pause(OPENING_PAUSE)  # It is the first bucket, so this member is still opening its replica.
+            yield Pause(OPENING_PAUSE)  # This member is still opening its replica for the first bucket.
         return bucket
 
     def _ask(self, call: ServerCall, request: BucketRequest, done: Callable[..., None]) -> None:

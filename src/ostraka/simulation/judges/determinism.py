@@ -43,7 +43,7 @@ class Determinism:
         """Check that a read changes no attribute."""
         definition, replica = self._definition, self._replicas[0]
         before = checksums(definition, replica)
-        with contextlib.suppress(Exception, SystemExit):  # Its caller gets these from a member.
+        with contextlib.suppress(Exception, SystemExit):  # The read's caller gets these errors from a member.
             method.call_on(replica.objects[definition.name].value, encoded)
         changed = differences(before, checksums(definition, replica))
         assert not changed, f"a read changes the object: {text} has changed {', '.join(changed)}"

@@ -92,7 +92,7 @@ class Table:
         """See `Store.table`."""
         self._stored = stored
         self._prefix: Final = prefix
-        self._cache: Final = RowCache(cache_size)  # Its rows have the pending writes applied.
+        self._cache: Final = RowCache(cache_size)  # Cached rows include the pending writes.
         self._pending: Batch = {}
         self._pending_bytes = 0
         self._sorted: list[bytes] = []  # The keys of `_pending` as of the last scan.

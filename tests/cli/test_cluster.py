@@ -7,7 +7,7 @@ import sys
 
 from ostraka.harness import cluster
 
-SEARCH_PROGRAM = "from ostraka.cli import cluster; print(*cluster._free_below(10_300, 50))"
+SEARCH_PROGRAM = "from ostraka.harness import cluster; print(*cluster._free_below(10_300, 50))"
 
 
 def test_processes_that_search_ports_concurrently_find_different_ones() -> None:

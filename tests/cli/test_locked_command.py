@@ -108,7 +108,7 @@ def test_all_processes_of_the_command_are_killed_when_the_lock_is_lost(
     node: str, client: Client, fifo: str, watchdog_program: object
 ) -> None:
     program = (
-        "import sys; from ostraka.cli import __main__, locked_command; "
+        "import sys; from ostraka.cli import __main__; from ostraka.cli.commands.data import locked_command; "
         f"locked_command.WATCHDOG = {str(watchdog_program)!r}; locked_command.KILL_DELAY = 0.1; "
         "sys.exit(__main__.main())"
     )

@@ -11,6 +11,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
+from ostraka.node.links import LEAVE_DELAY
 from ostraka.server.tasks.member_lifecycle import was_removed
 
 from .small_cluster import Cluster
@@ -328,5 +329,5 @@ def test_removed_members_that_only_reach_each_other_end():
     for group in node.host.groups.values():  # Like a learner, which never forgets its last leader.
         group.role, group.leader = "follower", 9
     node.host.links.expelled()
-    node.host.links._leave_unless_needed(was_needed=False)
+    node.host.links._leave_unless_needed(node.host.clock.now() - LEAVE_DELAY)
     assert "was removed" in str(node.failures[0])

@@ -173,8 +173,8 @@ class CountingPinned:
     def __init__(self, store: CountingStore, pinned: Pinned) -> None:
         self._store, self._pinned, self.release = store, pinned, pinned.release
 
-    def scan(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-        return self._store.counted(self._pinned.scan(start, stop))
+    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return self._store.counted(self._pinned.scan(start, stop, reverse))
 
 
 class Counted:

@@ -178,6 +178,8 @@ def test_reads_show_deferred_copies(history: History) -> None:
         for reverse in (False, True):
             assert list(history.table.scan(start, stop, reverse)) == between(history.rows, start, stop, reverse)
     history.check()
+    history.table.commit()
+    history.check()
 
 
 @pytest.mark.parametrize("reverse", [False, True])

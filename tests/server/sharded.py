@@ -8,7 +8,8 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, CreateKeyspace, InitialMembers, Keyspace, encode
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.sharded import Keyspaces, OpenKeyspace
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.keyspaces.sharded import Keyspaces
 from ostraka.transport.http2.client import Outcome as Ending
 from tests.sharding.local_keyspace import KEYSPACE as ORDERS_KEYSPACE
 from tests.sharding.local_keyspace import LocalKeyspace

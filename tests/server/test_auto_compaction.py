@@ -8,7 +8,7 @@ from ostraka.database import commands as c
 from ostraka.errors import OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.sharded import OpenKeyspace
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.server.process.config import Retention
 from ostraka.server.tasks.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
 

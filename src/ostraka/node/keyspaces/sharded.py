@@ -14,10 +14,10 @@ preferred leader, so that the members share the work.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -25,7 +25,6 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.keyspaces import unknown
 from ostraka.database.commands import (
-    COMMAND_VERSION,
     CreateKeyspace,
     DeleteClosedKeyspace,
     DeleteKeyspace,
@@ -33,42 +32,27 @@ from ostraka.database.commands import (
     Keyspace,
     ListDeletedGroups,
     ListKeyspaces,
-    Range,
     ReadFirstRevision,
     ReadStatus,
     decode_reply,
     encode,
 )
-from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
+from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.step_runner import Abort, StepRunner
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import (
-    ABORTED,
-    CLOSED,
-    Forgotten,
-    FoundAt,
     KeyRange,
-    ListHeldRanges,
     OwnedRange,
-    ReadAt,
-    ReadOutcomes,
-    Snapshot,
     Timestamp,
 )
-from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups.ledger import Ledger, LedgerShard
 from ostraka.sharding.groups.shard import Shard
 from ostraka.sharding.permissions import close, require
-from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.routing import owner_of
-from ostraka.sharding.steps import Work
-
-T = TypeVar("T")
 
 MAINTENANCE_INTERVAL: Final[Duration] = SECOND
 """The time from one round of the clean-up to the next."""
@@ -87,108 +71,6 @@ limits of a keyspace's group, whose whole log must fit into memory: see `Durable
 """
 
 _EPOCH: Final = 1  # The epoch of the first ranges.
-
-
-class OpenKeyspace:
-    """A keyspace whose groups run on this node."""
-
-    def __init__(
-        self,
-        host: Host,
-        keyspace: Keyspace,
-        groups: Mapping[GroupId, Group],
-        timeout: Duration,
-        version: Callable[[], int] = lambda: COMMAND_VERSION,
-        first_revision: Timestamp = 0,
-    ) -> None:
-        """`timeout`: the time limit of a work. `version`: the cluster's command version."""
-        self.keyspace: Final = keyspace
-        self.groups: Final = groups
-        self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
-        life = host.dice.getrandbits(62)
-        self.coordinator: Final = Coordinator(
-            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
-        )
-        self._runner: Final = StepRunner(host, groups, timeout)
-        self._is_tidying = False
-        self.is_deleted = False
-        self.on_deleted: Final[list[Callable[[], None]]] = []
-        for group in keyspace.data:
-            groups[group].observers.append(self._applied)
-
-    def run(
-        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
-    ) -> None:
-        """Run a work of the coordinator: see `StepRunner.run`."""
-        if self.is_deleted:
-            done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
-        else:
-            self._runner.run(work, done, abort)
-
-    def end(self) -> None:
-        """End all works and streams, since the keyspace was deleted."""
-        self.is_deleted = True
-        self._runner.stop()
-        for tell in self.on_deleted:
-            tell()
-
-    def read_now(self, snapshot: Snapshot, key: bytes, at: Timestamp = 0) -> FoundAt | None:
-        """Read one key as `Coordinator.read` does, if this node can answer at once. None: it can't.
-
-        `snapshot`: the newest one that this node knows. `at`: the timestamp of the read; 0: that of the snapshot.
-        """
-        at = at or snapshot.timestamp
-        if at > snapshot.timestamp:
-            return None
-        group = self.groups[owner_of(snapshot.ranges, key, at)]
-        if group.applied < snapshot.needed.get(group.id, 0):
-            return None
-        found = group.query(ReadAt(Range(key), at))
-        if not isinstance(found, FoundAt):
-            return None
-        if found.holders:
-            for outcome in self.groups[self.keyspace.ledger].query(ReadOutcomes(found.holders)):
-                if isinstance(outcome, Forgotten) or (outcome is not None and ABORTED < outcome.timestamp <= at):
-                    return None  # The transaction is committed, but its writes are not stored as versions yet.
-        return found
-
-    @property
-    def is_leader(self) -> bool:
-        """True if this node leads the ledger, and does the keyspace's maintenance."""
-        return self.groups[self.keyspace.ledger].role == "leader"
-
-    @property
-    def is_closed(self) -> bool:
-        """True if the keyspace's deletion has begun, as far as this node knows."""
-        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
-        return snapshot.permissions == CLOSED
-
-    @property
-    def revision(self) -> Timestamp:
-        """The keyspace's revision, as far as this node knows."""
-        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
-        return snapshot.timestamp
-
-    def compaction(self) -> tuple[Timestamp, bool]:
-        """The revision to which all groups are compacted, and whether compacted versions are still there."""
-        held = [self.groups[group].query(ListHeldRanges()) for group in self.keyspace.data]
-        return min(each.compacted for each in held), any(each.is_sweeping for each in held)
-
-    def _applied(self, _entry: Entry, outcome: Outcome) -> None:
-        self.coordinator.balancer.observe(outcome.changes)
-
-    def tidy(self, auth: AuthState) -> None:
-        """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
-        if self.is_leader and not self._is_tidying:
-            self._is_tidying = True
-            self.run(self._tidy(auth.version if auth.enabled else 0), self._tidied)
-
-    def _tidy(self, permissions: int) -> Work[None]:
-        yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
-        yield from self.coordinator.tidy()
-
-    def _tidied(self, result: None, error: OstrakaError | None) -> None:
-        self._is_tidying = False  # After an error, the next round tries again.
 
 
 class Keyspaces:

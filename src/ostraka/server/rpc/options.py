@@ -32,7 +32,7 @@ from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
-    from ostraka.node.keyspaces.sharded import OpenKeyspace
+    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 
 DEFAULT: Final = "default"
 """The name of the keyspace that is not sharded."""

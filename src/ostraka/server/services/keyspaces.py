@@ -49,7 +49,7 @@ from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
-    from ostraka.node.keyspaces.sharded import OpenKeyspace
+    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 
 MakeWork = Callable[[Coordinator, Any], Work[Any]]
 """Makes the work of a call from its parsed request."""

@@ -22,7 +22,7 @@ from ostraka.model.ids import GroupId, Instant, NodeId
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.sharded import OpenKeyspace
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import ListPrepared
 
 if TYPE_CHECKING:

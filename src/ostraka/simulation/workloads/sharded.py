@@ -15,7 +15,7 @@ from ostraka.database.commands import VERSION_11, CreateKeyspace, Failure, Range
 from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.sharded import OpenKeyspace
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Split, Write
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work

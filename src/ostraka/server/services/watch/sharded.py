@@ -19,7 +19,7 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver
 
 if TYPE_CHECKING:
-    from ostraka.node.keyspaces.sharded import OpenKeyspace
+    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 
 
 class KeyspaceWatches:

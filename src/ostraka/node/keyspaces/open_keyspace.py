@@ -1,0 +1,159 @@
+"""A sharded keyspace on one node: its coordinator, and the replicas of its groups that this node has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, TypeVar
+
+from ostraka.database.access.auth import AuthState
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    Keyspace,
+    Range,
+)
+from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.model.ids import Duration, GroupId, NodeId
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.keyspaces.step_runner import Abort, StepRunner
+from ostraka.sharding.commands import (
+    ABORTED,
+    CLOSED,
+    Forgotten,
+    FoundAt,
+    ListHeldRanges,
+    ReadAt,
+    ReadOutcomes,
+    Snapshot,
+    Timestamp,
+)
+from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.permissions import require
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.steps import Work
+
+T = TypeVar("T")
+
+
+class OpenKeyspace:
+    """A keyspace that this node serves."""
+
+    def __init__(
+        self,
+        host: Host,
+        keyspace: Keyspace,
+        groups: Mapping[GroupId, Group],
+        timeout: Duration,
+        version: Callable[[], int] = lambda: COMMAND_VERSION,
+        first_revision: Timestamp = 0,
+        nodes_of: Callable[[GroupId], tuple[NodeId, ...]] = lambda _: (),
+    ) -> None:
+        """`groups`: the local replicas. `timeout`: the time limit of a work. `version`: the cluster's command version.
+
+        `nodes_of`: the nodes with a replica of a group, as far as this node knows, with the preferred leader first.
+        """
+        self.keyspace = keyspace
+        self.groups: Final[dict[GroupId, Group]] = {}  # The local replicas.
+        self.nodes_of: Final = nodes_of
+        self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
+        life = host.dice.getrandbits(62)
+        self.coordinator: Final = Coordinator(
+            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
+        )
+        self._runner: Final = StepRunner(host, self.groups, timeout)
+        self._is_tidying = False
+        self.is_deleted = False
+        self.on_deleted: Final[list[Callable[[], None]]] = []
+        for group in groups.values():
+            self.add_replica(group)
+
+    def add_replica(self, group: Group) -> None:
+        """Use a replica that this node has opened. It may still be empty."""
+        self.groups[group.id] = group
+        group.observers.append(self._applied)
+
+    def remove_replica(self, group: GroupId) -> None:
+        """Stop using a local replica. Call this before the replica ends."""
+        del self.groups[group]
+
+    def update(self, keyspace: Keyspace) -> None:
+        """Follow a change of the keyspace's groups, or of their nodes."""
+        self.keyspace = keyspace
+
+    def run(
+        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+    ) -> None:
+        """Run a work of the coordinator: see `StepRunner.run`."""
+        if self.is_deleted:
+            done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
+        else:
+            self._runner.run(work, done, abort)
+
+    def end(self) -> None:
+        """End all works and streams, since the keyspace was deleted."""
+        self.is_deleted = True
+        self._runner.stop()
+        for tell in self.on_deleted:
+            tell()
+
+    def read_now(self, snapshot: Snapshot, key: bytes, at: Timestamp = 0) -> FoundAt | None:
+        """Read one key as `Coordinator.read` does, if this node can answer at once. None: it can't.
+
+        `snapshot`: the newest one that this node knows. `at`: the timestamp of the read; 0: that of the snapshot.
+        """
+        at = at or snapshot.timestamp
+        if at > snapshot.timestamp:
+            return None
+        group = self.groups[owner_of(snapshot.ranges, key, at)]
+        if group.applied < snapshot.needed.get(group.id, 0):
+            return None
+        found = group.query(ReadAt(Range(key), at))
+        if not isinstance(found, FoundAt):
+            return None
+        if found.holders:
+            for outcome in self.groups[self.keyspace.ledger].query(ReadOutcomes(found.holders)):
+                if isinstance(outcome, Forgotten) or (outcome is not None and ABORTED < outcome.timestamp <= at):
+                    return None  # The transaction is committed, but its writes are not stored as versions yet.
+        return found
+
+    @property
+    def is_leader(self) -> bool:
+        """True if this node leads the ledger, and does the keyspace's maintenance."""
+        ledger = self.groups.get(self.keyspace.ledger)
+        return ledger is not None and ledger.role == "leader"
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the keyspace's deletion has begun, as far as this node knows."""
+        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
+        return snapshot.permissions == CLOSED
+
+    @property
+    def revision(self) -> Timestamp:
+        """The keyspace's revision, as far as this node knows."""
+        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
+        return snapshot.timestamp
+
+    def compaction(self) -> tuple[Timestamp, bool]:
+        """The revision to which all groups are compacted, and whether compacted versions are still there."""
+        held = [self.groups[group].query(ListHeldRanges()) for group in self.keyspace.data]
+        return min(each.compacted for each in held), any(each.is_sweeping for each in held)
+
+    def _applied(self, _entry: Entry, outcome: Outcome) -> None:
+        self.coordinator.balancer.observe(outcome.changes)
+
+    def tidy(self, auth: AuthState) -> None:
+        """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
+        if self.is_leader and not self._is_tidying:
+            self._is_tidying = True
+            self.run(self._tidy(auth.version if auth.enabled else 0), self._tidied)
+
+    def _tidy(self, permissions: int) -> Work[None]:
+        yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
+        yield from self.coordinator.tidy()
+
+    def _tidied(self, result: None, error: OstrakaError | None) -> None:
+        self._is_tidying = False  # After an error, the next round tries again.

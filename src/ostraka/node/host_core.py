@@ -13,6 +13,7 @@ from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.snapshots.state_location import DESCRIPTORS
+from ostraka.node.timeline import Timeline
 from ostraka.storage.disk import Disk
 from ostraka.storage.table.table import Store
 from ostraka.transport.network import Network
@@ -47,6 +48,7 @@ class HostCore:
         self.upkeep: Final = upkeep
         self.largest_row: Final = largest_row
         self.say: Final = say
+        self.timeline: Final = Timeline()
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
         self.started = self.stopped = False

@@ -80,9 +80,24 @@ def test_version(capsys):
     assert capsys.readouterr().out.startswith("ostraka 0.")
 
 
-def test_an_unknown_command_is_an_error(capsys):
-    assert main(["sevre"]) == 2
-    assert "no command 'sevre'" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("sevre", "did you mean `ostraka serve`"),
+        ("GET", "did you mean `ostraka get`"),
+        ("passwd", "did you mean `ostraka user passwd`?"),
+        ("lease grnat", "did you mean `ostraka lease grant`?"),
+        ("zzz", "see ostraka --help"),
+    ],
+)
+def test_an_unknown_command_gets_a_suggestion(capsys, words, advice):
+    assert main(words.split()) == 2
+    assert f"no command {words.split()[-1]!r}; {advice}" in capsys.readouterr().err
+
+
+def test_each_command_is_below_a_heading():
+    sections = USAGE.split("\n\n")[1:-1]
+    assert [each.partition(":\n")[0] for each in sections] == list(TOP_LEVEL.headings.values())
 
 
 def test_the_help_of_serve_lists_the_supported_flags(capsys):

@@ -52,12 +52,23 @@ def _run(path: str, group: Group, words: list[str]) -> int:
         return 0
     command = group.commands.get(name)
     if command is None:
-        print(f"{path}: there is no command {name!r}; see {path} --help", file=sys.stderr)
+        print(f"{path}: there is no command {name!r}; {_advice(path, group, name)}", file=sys.stderr)
         return 2
     if isinstance(command, Group):
         return _run(f"{path} {name}", command, arguments)
     function = _import(command.function)
     return _import(group.runner)(f"{path} {name}", function, arguments) if group.runner else function(arguments)
+
+
+def _advice(path: str, group: Group, wrong: str) -> str:
+    """The next step after an unknown command: commands with a similar name, and subcommands with this one."""
+    from difflib import get_close_matches
+
+    owners = [name for name, each in group.commands.items() if isinstance(each, Group) and wrong in each.commands]
+    names = get_close_matches(wrong.lower(), group.commands, n=2) + [f"{name} {wrong}" for name in owners]
+    if not names:
+        return f"see {path} --help"
+    return f"did you mean {' or '.join([f'`{path} {name}`' for name in names])}?"
 
 
 def _import(function: str) -> Callable[..., int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 OPTIONS: Final = "`{path} <command> --help` shows the options of a command."
@@ -26,15 +27,17 @@ class Group(NamedTuple):
     commands: dict[str, Command | Group]
     arguments: str = " [options]"  # The end of the first line of the help.
     width: int = 11  # The width of the column of names.
-    gap_before: str = ""  # The command that begins a second paragraph.
+    headings: Mapping[str, str] = {}  # The first command of each section of the help, with its heading.
     notes: str = OPTIONS  # The end of the help.
     runner: str = ""  # A function that runs each of the commands, and reports its errors.
 
     def usage(self, path: str) -> str:
         """The help. `path`: the words that call this group."""
-        lines = [f"Usage: {path} <command>{self.arguments}", ""]
+        lines = [f"Usage: {path} <command>{self.arguments}"]
         for name, command in self.commands.items():
-            if name == self.gap_before:
+            if name in self.headings:
+                lines += ["", f"{self.headings[name]}:"]
+            elif len(lines) == 1:
                 lines.append("")
             lines.append(f"  {name:{self.width}}{command.summary}")
         return "\n".join([*lines, "", self.notes.format(path=path), ""])
@@ -48,6 +51,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "del": Command("commands.data.kv.delete", "delete a key or a range of keys"),
     "ls": Command("commands.data.ls.ls", "list keys as paths, like files in directories"),
     "txn": Command("commands.data.txn.txn", "execute a transaction with conditions"),
+    "watch": Command("commands.data.watch.watch", "print each change of a key or a range of keys"),
     "compaction": Command("commands.data.kv.compaction", "delete the history of keys before a revision"),
     "keyspace": Group(
         "create, list and show sharded keyspaces",
@@ -87,14 +91,13 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
             "disable": Command("commands.data.bucket_values.disable", "disable a flag"),
             "del": Command("commands.data.bucket_values.delete", "delete a value, or a field of a map"),
         },
-        gap_before="get",
+        headings={"create": "Buckets", "get": "Values"},
         notes="A bucket is a keyspace without a leader: both sides of a network partition can read and write it.\n"
         "The option --field reads or changes a field of a map.\n\nExamples:\n"
         "  ostraka bucket create cart --type set --replicas 3 --read 2 --write 2\n"
         "  ostraka bucket add cart alice apple\n"
         f"  ostraka bucket add users alice 1 --field visits:counter\n\n{OPTIONS}",
     ),
-    "watch": Command("commands.data.watch.watch", "print each change of a key or a range of keys"),
     "lease": Group(
         "grant, renew, revoke and list leases",
         {
@@ -115,42 +118,10 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "lock": Command("commands.data.locks.lock", "hold a lock while a command runs"),
     "elect": Command("commands.data.locks.elect", "be a candidate in a leader election, or observe it"),
     "saga": Command("commands.data.saga.saga", "list the runs of sagas, with their states and last errors"),
-    "user": Group(
-        "add, change and list users",
-        {
-            "add": Command("commands.admin.auth.add_user", "add a user"),
-            "delete": Command("commands.admin.auth.delete_user", "delete a user"),
-            "get": Command("commands.admin.auth.get_user", "show the roles of a user"),
-            "list": Command("commands.admin.auth.list_users", "list all users"),
-            "passwd": Command("commands.admin.auth.change_password", "change the password of a user"),
-            "grant-role": Command("commands.admin.auth.grant_role", "give a role to a user"),
-            "revoke-role": Command("commands.admin.auth.revoke_role", "take a role from a user"),
-        },
-        width=14,
-    ),
-    "role": Group(
-        "add, change and list roles, with their permissions",
-        {
-            "add": Command("commands.admin.auth.add_role", "add a role"),
-            "delete": Command("commands.admin.auth.delete_role", "delete a role, also from all users"),
-            "get": Command("commands.admin.auth.get_role", "show the permissions of a role"),
-            "list": Command("commands.admin.auth.list_roles", "list all roles"),
-            "grant-permission": Command("commands.admin.auth.grant_permission", "allow a role to read or write keys"),
-            "revoke-permission": Command("commands.admin.auth.revoke_permission", "take a permission from a role"),
-        },
-        width=20,
-    ),
-    "auth": Group(
-        "require a login, or show if one is required",
-        {
-            "enable": Command(
-                "commands.admin.auth.enable", "require a login for all requests; first add the user root"
-            ),
-            "disable": Command("commands.admin.auth.disable", "stop requiring a login"),
-            "status": Command("commands.admin.auth.status", "show if a login is required"),
-        },
-    ),
     "status": Command("commands.admin.status.status", "show the status of each endpoint"),
+    "doctor": Command(
+        "commands.admin.doctor.doctor", "find problems of a cluster, each with its cause and the next step"
+    ),
     "members": Command("commands.admin.member.members", "list the members of the cluster"),
     "member": Group(
         "add, remove, update or promote a member",
@@ -187,8 +158,50 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "recover": Command(
         "commands.admin.recover.recover", "continue a cluster that has lost its majority, from the data that survives"
     ),
-    "gateway": Command(
-        "commands.admin.gateway.gateway", "serve etcd clients locally for a PBFT cluster, and verify its replies"
+    "wal": Group(
+        "check or print the write-ahead log of a member",
+        {
+            "verify": Command("commands.admin.wal.verify", "check the whole write-ahead log for damage"),
+            "dump": Command("commands.admin.wal.dump", "print the records of the write-ahead log"),
+        },
+        arguments=" DIRECTORY",
+        notes="DIRECTORY is the --data-dir of a member. Nothing in it is changed, and the member may be running.\n"
+        + OPTIONS,
+    ),
+    "user": Group(
+        "add, change and list users",
+        {
+            "add": Command("commands.admin.auth.add_user", "add a user"),
+            "delete": Command("commands.admin.auth.delete_user", "delete a user"),
+            "get": Command("commands.admin.auth.get_user", "show the roles of a user"),
+            "list": Command("commands.admin.auth.list_users", "list all users"),
+            "passwd": Command("commands.admin.auth.change_password", "change the password of a user"),
+            "grant-role": Command("commands.admin.auth.grant_role", "give a role to a user"),
+            "revoke-role": Command("commands.admin.auth.revoke_role", "take a role from a user"),
+        },
+        width=14,
+    ),
+    "role": Group(
+        "add, change and list roles, with their permissions",
+        {
+            "add": Command("commands.admin.auth.add_role", "add a role"),
+            "delete": Command("commands.admin.auth.delete_role", "delete a role, also from all users"),
+            "get": Command("commands.admin.auth.get_role", "show the permissions of a role"),
+            "list": Command("commands.admin.auth.list_roles", "list all roles"),
+            "grant-permission": Command("commands.admin.auth.grant_permission", "allow a role to read or write keys"),
+            "revoke-permission": Command("commands.admin.auth.revoke_permission", "take a permission from a role"),
+        },
+        width=20,
+    ),
+    "auth": Group(
+        "require a login, or show if one is required",
+        {
+            "enable": Command(
+                "commands.admin.auth.enable", "require a login for all requests; first add the user root"
+            ),
+            "disable": Command("commands.admin.auth.disable", "stop requiring a login"),
+            "status": Command("commands.admin.auth.status", "show if a login is required"),
+        },
     ),
     "keys": Group(
         "create the signing keys of a PBFT cluster",
@@ -201,18 +214,8 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         arguments="",
         runner="commands.admin.keys.run",
     ),
-    "doctor": Command(
-        "commands.admin.doctor.doctor", "find problems of a cluster, each with its cause and the next step"
-    ),
-    "wal": Group(
-        "check or print the write-ahead log of a member",
-        {
-            "verify": Command("commands.admin.wal.verify", "check the whole write-ahead log for damage"),
-            "dump": Command("commands.admin.wal.dump", "print the records of the write-ahead log"),
-        },
-        arguments=" DIRECTORY",
-        notes="DIRECTORY is the --data-dir of a member. Nothing in it is changed, and the member may be running.\n"
-        + OPTIONS,
+    "gateway": Command(
+        "commands.admin.gateway.gateway", "serve etcd clients locally for a PBFT cluster, and verify its replies"
     ),
     "evidence": Command(
         "commands.admin.evidence.evidence", "list members of a PBFT cluster that are proven to be faulty"
@@ -235,6 +238,16 @@ TOP_LEVEL: Final = Group(
     "",
     _COMMANDS,
     width=13,
+    headings={
+        "serve": "Servers",
+        "put": "Keys and values",
+        "lease": "Coordination",
+        "status": "The cluster",
+        "snapshot": "Backups and recovery",
+        "user": "Users",
+        "keys": "PBFT clusters",
+        "check": "Tools",
+    },
     notes="`ostraka <command> --help` shows the options of a command, `ostraka --version` the version.\n"
     "Exit codes: 0 done, 1 not done, 2 wrong usage, 3 outcome unknown: it may have been done, 130 interrupted.",
 )

@@ -85,6 +85,29 @@ class Registration(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
     disk: Unsigned
 
 
+class NodeState(IntEnum):
+    """The state of a node."""
+
+    ACTIVE = 0
+    DRAINING = 1  # The node gives its replicas away, and gets no new ones.
+    REMOVED = 2  # The id is never used again.
+
+
+class Node(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A member or a data node."""
+
+    id: Unsigned
+    name: str
+    peer_urls: tuple[str, ...]
+    client_urls: tuple[str, ...]
+    zone: str  # "": none was given.
+    machine: Unsigned  # The node that has started this one with `--processes`; otherwise its own id.
+    disk: Unsigned = 0
+    version: Unsigned = VERSION_12  # The command version that the node knows.
+    state: NodeState = NodeState.ACTIVE
+    is_member: bool = False
+
+
 class Permission(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The permission to read or write the keys in a range, given as in `Range`. `kind`: a `PermissionKind`."""
 
@@ -579,6 +602,28 @@ class RaiseRevision(Command, frozen=True, tag=70):
     revision: Annotated[int, msgspec.Meta(ge=0, le=MAX_RAISED_REVISION)]
 
 
+class AddNode(Command, frozen=True, tag=90):
+    """Add a data node. Since version 12. Errors: its id, name or a peer URL is taken; there are too many nodes."""
+
+    node: Node
+
+
+class UpdateNode(Command, frozen=True, tag=91):
+    """Record the attributes with which a node was started. Since version 12.
+
+    Errors: the node doesn't exist, was removed, or has another disk; its name or a peer URL is taken.
+    """
+
+    node: Node
+
+
+class SetNodeState(Command, frozen=True, tag=92):
+    """Change a node's state. Since version 12. Errors: it doesn't exist, or was removed; a member would be removed."""
+
+    id: Unsigned
+    state: NodeState
+
+
 class Calls(Command, frozen=True, tag=60):
     """Call methods of replicated objects: see `model.machine.Application`. Only members propose this command."""
 
@@ -590,6 +635,10 @@ class Calls(Command, frozen=True, tag=60):
 
 class ListMembers(msgspec.Struct, frozen=True, gc=False):
     """Read all members' attributes and addresses, in the order of ids. Answer: `KnownMembers`."""
+
+
+class ListNodes(msgspec.Struct, frozen=True, gc=False):
+    """List all members and data nodes, also removed ones, in the order of ids. Answer: a tuple of `Node`."""
 
 
 class ReadHistory(msgspec.Struct, frozen=True, gc=False):
@@ -888,6 +937,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
+_NodeCommand = AddNode | UpdateNode | SetNodeState
 _CheckCommand = SetAlarm | CompareStates | ReportHash
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire
@@ -900,6 +950,7 @@ decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
     _KeyCommand
     | _LeaseCommand
     | _MemberCommand
+    | _NodeCommand
     | RegisterSession
     | ClusterVersion
     | AuthCommand

@@ -3,8 +3,8 @@
 All state is in the table. An instance caches sessions, leases, users, the row `z` and the digest's sums of its table,
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
-`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, and `z zf zg zt` to `state`. Rows that begin with a zero byte
-belong to the node.
+`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zn` to `nodes`, and `z zf zg zt` to `state`. Rows that begin with
+a zero byte belong to the node.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import msgspec
 from ostraka.database import commits, compaction, error_messages, lease, mvcc, results, txn
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
-from ostraka.database.cluster import buckets, keyspaces, members
+from ostraka.database.cluster import buckets, keyspaces, members, nodes
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -26,6 +26,7 @@ from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,
     AddMember,
+    AddNode,
     Alarm,
     AlarmSet,
     AuthCommand,
@@ -81,6 +82,7 @@ from ostraka.database.commands import (
     ListKeyspaces,
     ListLeases,
     ListMembers,
+    ListNodes,
     MemberVersion,
     Publish,
     Put,
@@ -99,6 +101,7 @@ from ostraka.database.commands import (
     ReserveKeys,
     SessionBegun,
     SetAlarm,
+    SetNodeState,
     SetSessionKey,
     Sweep,
     SweepDone,
@@ -109,6 +112,7 @@ from ostraka.database.commands import (
     Txn,
     TxnDone,
     UpdateMember,
+    UpdateNode,
     decode_command,
     encode,
 )
@@ -166,7 +170,13 @@ _SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
     ChangeRing,
     SetSessionKey,
 )
-_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (DeleteClosedKeyspace, RaiseRevision)
+_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (
+    DeleteClosedKeyspace,
+    RaiseRevision,
+    AddNode,
+    UpdateNode,
+    SetNodeState,
+)
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
 """Loads an `Application` from this table. The second argument is `byzantine`."""
@@ -210,6 +220,9 @@ class Database:
             InitialMembers: partial(self._change_members, members.set_initial),
             AddMember: partial(self._change_members, members.add),
             UpdateMember: partial(self._change_members, members.update),
+            AddNode: partial(self._change_nodes, nodes.add),
+            UpdateNode: partial(self._change_nodes, nodes.update),
+            SetNodeState: partial(self._change_nodes, nodes.set_state),
             RegisterSession: self._register_session,
             ClusterVersion: self._cluster_version,
             MemberVersion: self._member_version,
@@ -306,6 +319,8 @@ class Database:
                 return self._history(query)
             case ListMembers():
                 return members.known_members(table)
+            case ListNodes():
+                return nodes.known(table)
             case ReadStatus():
                 return self._status()
             case ReadAuth():
@@ -622,6 +637,10 @@ class Database:
         """Execute a command that changes members' addresses."""
         self._members_changed = True
         return change(self._tracked, command)
+
+    def _change_nodes(self, change: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
+        self._members_changed = True
+        return self._notify_if_done(change, command)
 
     def _execute_if_permitted(
         self, is_permitted: Callable[[Any, NodeId], bool], execute: Callable[[Any], Reply], command: Any

@@ -43,17 +43,25 @@ class Links:
         self._groups: Final = groups
         self._rollbacks: Final = rollbacks
         self._addresses: dict[NodeId, str] = {}  # The members that the network was last told to connect.
+        self._needed: Final[set[NodeId]] = set()
         self._is_leaving = False
 
+    def need(self, node: NodeId) -> None:
+        """Keep a link to this node, too. Frames to it are dropped until it is in `connected`."""
+        if node not in self._needed:
+            self._needed.add(node)
+            if node not in self._addresses:
+                self.connect()
+
     def connect(self) -> None:
-        """Keep links to the members of all groups, and to no others.
+        """Keep links to the members of all groups, and to the needed nodes.
 
         A new member without a log uses the initial addresses. A removed leader stays connected until leadership has
         been transferred.
         """
         if not self._host.started or self._host.stopped:
             return
-        wanted: set[NodeId] = set()
+        wanted = {node for node in self._needed if self.address_of(node)}
         for group in self._groups.values():
             wanted.update(group.status().everyone)
         known = {} if self._identity.member in wanted else dict(self._host.initial_addresses)

@@ -257,7 +257,7 @@ class Recovered:
         part = PartialCommits(commit)
         others = self.table.scan(b"\x01", None)  # Other keys that begin with a zero byte belong to the node.
         for key, value in chain(self.table.scan(*OBJECT_ROWS), others):
-            if key.startswith((b"m", b"n", b"zb", b"zk", b"zr", b"zs", b"zt", b"zv")):
+            if key.startswith((b"m", b"n", b"zb", b"zk", b"zn", b"zr", b"zs", b"zt", b"zv")):
                 continue
             if key.startswith(b"l"):  # The owners can renew their leases only when the new cluster has started.
                 ttl = lease.decode(value).ttl

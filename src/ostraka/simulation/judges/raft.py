@@ -74,6 +74,7 @@ class RaftJudge:
         self._invariants.observe(replica)
         self._check_leases(node, replica)
         self._check_rollback(node, replica)
+        _check_removal(node, replica)
 
     def _check_rollback(self, node: NodeId, replica: Replica) -> None:
         """Check that a leader counts no acknowledgement of a follower with an older disk, until it has told it."""
@@ -124,3 +125,10 @@ class RaftJudge:
             if log.position_at(before.index) != before and before.index > log.base.index:
                 self._world.counts["a conflict truncation"] += 1
                 self._world.note(f"n{node} truncated its log, which ended at {before}")
+
+
+def _check_removal(node: NodeId, replica: Replica) -> None:
+    """Check that a removed leader hands its leadership over. Otherwise the others would wait for an election."""
+    role, (index, members) = replica.role, replica.configurations[-1]
+    if isinstance(role, Leader) and replica.id not in members.everyone() and replica.commit >= max(index, role.first):
+        assert replica.transfer is not None or role.change is not None, f"n{node} was removed, and keeps leading"

@@ -73,6 +73,19 @@ def test_a_member_is_told_of_its_rollback_and_catches_up(engine, place):
 
 
 @engines
+def test_a_copy_that_has_lost_its_generation_is_noticed_each_time(engine):
+    cluster = Cluster(engine)
+    number = roles(cluster)[1]
+    cluster.nodes[number].disk.files[FILE][30] ^= 1
+    copy = copy_of(cluster.restart(number))
+    for key in (b"a", b"b"):
+        put(cluster, key)
+        cluster.wait(1)
+        node = roll_back(cluster, number, copy)
+        cluster.until(lambda node=node, key=key: has_recovered(node) and key in keys_at(node))
+
+
+@engines
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_member_does_not_vote_without_the_entries_that_it_had_acknowledged(engine, restarts):
     cluster = Cluster(engine)
@@ -131,7 +144,7 @@ def test_one_of_two_voters_catches_up_although_the_other_is_no_quorum(engine, pl
 
 
 @engines
-@pytest.mark.parametrize("past", ["none", "rollback", "damaged log", "rollback and lost generation"])
+@pytest.mark.parametrize("past", ["none", "rollback", "damaged log", "lost hard state"])
 def test_late_and_repeated_frames_raise_no_alarm(engine, past, monkeypatch):
     frames, send = [], Network.send
     monkeypatch.setattr(Network, "send", lambda self, *what: (frames.append((self.node, *what)), send(self, *what)))
@@ -140,13 +153,13 @@ def test_late_and_repeated_frames_raise_no_alarm(engine, past, monkeypatch):
     copy = copy_of(cluster.nodes[number])
     put(cluster, b"a", b"b")
     cluster.wait(2)
-    if past.startswith("rollback"):
+    if past == "rollback":
         roll_back(cluster, number, copy)
     elif past == "damaged log":
         cluster.nodes[number].disk.files["wal-0000000000000001"][100] ^= 1
         assert cluster.restart(number).default.log_damage
     cluster.wait(2)
-    if past.endswith("lost generation"):
+    if past == "lost hard state":
         cluster.nodes[number].disk.files[FILE][30] ^= 1
     for each in (number, 1, 2, 3):
         node = cluster.restart(each)

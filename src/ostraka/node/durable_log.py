@@ -67,8 +67,6 @@ class DurableLog:
         """Write the second copy of all hard states, before the first turn. Raises OSError."""
         drivers = self._host.drivers.values()
         if any(driver.can_recover_log for driver in drivers):
-            if self.hard_states.damage and self.own.began:
-                self.hard_states.keep_generation(None)
             for driver in drivers:
                 self.keep_hard_state(driver, driver.log_damage)
         if self.hard_states.dirty:

@@ -51,7 +51,7 @@ def open_log(
         again = all(kept.log_damage for kept in copy.groups.values())
         for group_id, kept in copy.groups.items():
             copy.keep(group_id, msgspec.structs.replace(kept, log_damage=kept.log_damage or str(damage)))
-        copy.keep_generation(None if copy.generation is None else copy.generation + 1)
+        copy.keep_generation(copy.generation + 1)
         copy.flush()
         return Wal.renew(disk, hard_state_records, size, again), {}
     copy.belong(wal.identity)

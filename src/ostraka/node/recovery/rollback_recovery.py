@@ -42,17 +42,18 @@ class RollbackRecovery:
     def check(self, witness: NodeId, report: wire.Witnessed) -> None:
         """Begin to recover all logs if the report proves a rollback. The new generation is saved with this fact."""
         copy, own = self._log.hard_states, self._log.own
-        if not own.lacks(report) or (copy.generation or 0) != own.generation:
+        if not own.lacks(report) or copy.generation != own.generation:
             return
         if own.was_told and self._members_may_lie():
             return  # One report is enough, and a liar could send many.
         own.was_told = True
-        if copy.generation is not None or not report.generation:  # Otherwise only the generation was lost.
-            damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
-            for group in self._groups.values():
-                self.recover_log(group, damage)
-            own.loss = self._groups[DEFAULT_GROUP].log_damage
-            self._host.say(f"{damage}: {RECOVERS if own.loss else 'this member recovers them from the others'}")
+        damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
+        if copy.damage:
+            damage += f", or the log only seems older because of this damage: {copy.damage}"
+        for group in self._groups.values():
+            self.recover_log(group, damage)
+        own.loss = self._groups[DEFAULT_GROUP].log_damage
+        self._host.say(f"{damage}: {RECOVERS if own.loss else 'this member recovers them from the others'}")
         self._log.begin_generation(own.generation_after(report))
 
     def recover_log(self, group: Group, damage: str) -> None:

@@ -93,6 +93,7 @@ class Judge:
         # The first digest of the state after each compared entry, with the node that computed it.
         self._digests: Final[dict[Index, tuple[NodeId, bytes]]] = {}
         self._last_leader: Process | None = None
+        self._generations: Final[dict[NodeId, int]] = {}  # The highest generation of each recovered node's log.
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
         self._engine_judge: Final = ENGINE_JUDGES.get(engine, GenericJudge)(world)
         # Called with the node after each of its turns.
@@ -238,6 +239,10 @@ class Judge:
         running = [each.keyspaces for each in self._world.members.values() if each.keyspaces is not None]
         if any(keyspace.ledger not in member.host.groups for each in running for keyspace in each.known()):
             return False
+        generation = member.host.log.own.generation
+        if generation < self._generations.get(node, 0):
+            return False  # It has lost its generation, and will recover its log when a witness tells it.
+        self._generations[node] = generation
         return self._world.damage_limits.check_recovered(node, member.host.groups.values())
 
     def compare_tables(self) -> None:

@@ -38,7 +38,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
 class _Content(msgspec.Struct, frozen=True, array_like=True):
     disk: int  # Id of the disk that the file belongs to; a copy on another disk is invalid.
     groups: dict[GroupId, Kept]
-    generation: int | None = 0
+    generation: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -53,8 +53,8 @@ class HardStates:
         self.groups: Final[dict[GroupId, Kept]] = {}
         self.damage = ""  # Damage of the file; "" if there is none.
         self.dirty = False  # True if `groups` has unsaved changes.
-        self.generation: int | None = 0  # Rises whenever the log has lost records. None: it was lost with this file.
-        self.saved_generation = 0  # The durable generation; 0 if it was lost.
+        self.generation = 0  # Rises whenever the log has lost records. It is lost with this file.
+        self.saved_generation = 0  # The durable generation.
         self._saving = False
         self._under_way = 0  # The first log record that waits for the save in progress; 0: none.
         self._next = 0  # The first log record that waits for the next save; 0: none.
@@ -67,7 +67,7 @@ class HardStates:
         else:
             self._owner = content.disk
             self.groups.update(content.groups)
-            self.generation, self.saved_generation = content.generation, content.generation or 0
+            self.generation = self.saved_generation = content.generation
 
     def belong(self, identity: Identity) -> None:
         """Declare which disk this is. A file of another disk counts as damaged."""
@@ -82,7 +82,7 @@ class HardStates:
             self.groups[group] = kept
             self.dirty = True
 
-    def keep_generation(self, generation: int | None) -> None:
+    def keep_generation(self, generation: int) -> None:
         """Change the generation. It is durable after the next `save`."""
         self.generation, self.dirty = generation, True
 
@@ -115,7 +115,7 @@ class HardStates:
             return
         self._saving, self.dirty = True, False
         self._under_way, self._next = self._next, 0
-        generation = self.generation or 0
+        generation = self.generation
         file = self._disk.create(_NEW)
         file.append(self._encoded())
 
@@ -144,7 +144,7 @@ class HardStates:
         file.close()
         self._disk.rename(_NEW, FILE)
         self._disk.flush_dir("hard-state.name")
-        self.saved_generation = self.generation or 0
+        self.saved_generation = self.generation
 
     def _encoded(self) -> bytes:
         text = _HEAD + b"%d\n" % FORMAT + _encode(_Content(self._owner, self.groups, self.generation))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import codecs
+import io
 import re
-from typing import Final
+from collections.abc import Iterator
+from typing import BinaryIO, Final
 
 WIDE_MARKS: Final = {  # UTF-32 comes first, because its mark starts with that of UTF-16.
     codecs.BOM_UTF32_LE: "utf-32",
@@ -24,13 +26,33 @@ def decode_text(data: bytes, errors: str = _AS_WINDOWS_1252) -> str:
 
     Bytes that are invalid count as Windows-1252. `errors`: another rule for them, as in `bytes.decode`.
     """
-    encoding = next((name for mark, name in WIDE_MARKS.items() if data.startswith(mark)), "utf-8")
-    if encoding == "utf-8" and len(data) > 1 and 0 in data[:2] and max(data[:2]) < 128:  # ASCII in UTF-16.
-        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
-    text = data.decode(encoding, errors)
+    text = data.decode(_encoding_of(data), errors)
     if "\r" in text:
         text = text.replace("\r\n", "\n").replace("\r", "\n")
     return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # Concatenated files also have marks inside.
+
+
+def read_lines(file: BinaryIO, limit: int = -1) -> Iterator[str]:
+    """The lines of a file from its start, as `decode_text` has them, but with only one in memory.
+
+    Raises UnicodeError for invalid bytes, and ValueError for a line with `limit` characters.
+    """
+    file.flush()
+    with open(file.fileno(), "rb", closefd=False) as data:
+        data.seek(0)
+        with io.TextIOWrapper(data, _encoding_of(data.peek(4)), "surrogateescape") as text:
+            while line := text.readline(limit):
+                if len(line) == limit:
+                    raise ValueError(f"the line has {limit} characters or more")
+                line.encode()  # A strict decoder reads ahead, so it would fail at an earlier line.
+                yield line.removeprefix("\ufeff")
+
+
+def _encoding_of(data: bytes) -> str:
+    encoding = next((name for mark, name in WIDE_MARKS.items() if data.startswith(mark)), "utf-8")
+    if encoding == "utf-8" and len(data) > 1 and 0 in data[:2] and max(data[:2]) < 128:  # ASCII in UTF-16.
+        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
+    return encoding
 
 
 def printable(text: str) -> str:

@@ -9,11 +9,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from ostraka import __version__
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.cli.commands.data import ls
 from ostraka.cli.commands.data.ls import group_by_path
 from ostraka.cli.commands.data.txn import parse_txn
+from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import SERVE, Cluster
 
 from .conftest import FLAGS, Run
@@ -160,3 +162,64 @@ def test_a_command_waits_for_a_server_that_is_starting(tmp_path: Path, capsys: p
         cluster.launch(cluster.nodes[0])
         assert main(["put", "--endpoints", cluster.nodes[0].endpoint, "--timeout", "60", "hello", "world"]) == 0
         assert capsys.readouterr().out == "OK\n"
+
+
+@pytest.mark.process
+def test_put_reads_the_exact_bytes_of_standard_input(run, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xfe\r\n")))
+    assert run("put", "k") == run("put", "l", "--timeout", "30", "v") == (0, "OK\n")
+    assert run("get", "k", "--print-value-only", "--hex") == (0, "\\xff\\xfe\\x0d\\x0a\n")
+    assert run("get", "l", "--print-value-only") == (0, "v\n")
+    with pytest.raises(SystemExit):  # The input is empty now.
+        run("put", "k")
+
+
+@pytest.mark.process
+def test_status_names_the_member_its_engine_and_its_version(run):
+    [found] = json.loads(run("status", "-o", "json")[1])
+    assert found["name"] == json.loads(run("members", "-o", "json")[1])["members"][0]["name"]
+    assert found["engine"] in ENGINES and found["status"]["dbSize"].isdigit()
+    _, name, _, engine, version, _, unit, *_ = run("status")[1].splitlines()[1].split()
+    assert (name, engine, version) == (found["name"], found["engine"], __version__) and unit in ("bytes", "kB", "MB")
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_exported_keys_are_imported_again(run, monkeypatch, encoding):
+    lines = "".join(f'{{"key":"{number}","value":"é\u2028\\r\\n"}}\n' for number in range(100, 400))
+    lines += '{"key":"empty","value":""}\n{"key_base64":"/w==","value_base64":"gAA="}\n'
+    run("lease", "grant", "600", "--id", "e1")
+    run("put", "lock", "", "--lease", "e1")
+    given = run("export")[1] + '{"key": "100", "value": "replaced"}\n\n' + lines
+    run("lease", "revoke", "e1")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given.replace("\n", "\r\n").encode(encoding))))
+    assert run("import") == (0, "303 keys are imported; 1 keys with a lease are skipped\n")
+    assert run("export") == (0, lines)
+    assert run("export", "em") == (0, '{"key":"empty","value":""}\n')
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        (b'{"key": "b"}', "either `value` or"),
+        (b'{"key": "", "value": ""}', "the key is empty"),
+        (b'{"key": "b", "value": 1}', "got `int`"),
+        (b'{"key": "Yg==", "value": "MQ==", "mod_revision": 2}', "unknown field"),
+        (b'{"key": "b", "value_base64": "?"}', "base64"),
+        (b'{"key": "b", "value": "\xe9"}', "not UTF-8"),
+        (b'{"key": "b", "val', "truncated"),
+    ],
+)
+def test_an_import_with_a_wrong_line_writes_nothing(run, tmp_path, line, cause):
+    (tmp_path / "file").write_bytes(b'{"key": "a", "value": "%s"}\n' % (b"v" * 200_000) * 2 + line)
+    code, shown = run("import", str(tmp_path / "file"))
+    assert code == 1 and "line 3: " in shown and cause in shown
+    assert run("ls") == (0, "")
+
+
+@pytest.mark.process
+def test_an_import_that_fails_later_says_what_it_has_written(run, tmp_path):
+    (tmp_path / "file").write_text('{"key": "a", "value": ""}\n' + json.dumps({"key": "b", "value": "v" * 1_600_000}))
+    code, shown = run("import", str(tmp_path / "file"))
+    assert code == 3 and "too large" in shown and "1 keys were imported before" in shown

@@ -138,6 +138,7 @@ class ScriptedGroup:
         self.broken: StorageError | None = None
         self.role = "leader"
         self.byzantine = False
+        self.engine_name = "raft"
         self.initial_members = MEMBERS.everyone()
         self.observers: list[Callable[[Entry, Outcome], None]] = []
         self.notice_observers: list[Callable[[Entry, Outcome], None]] = []

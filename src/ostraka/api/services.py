@@ -64,6 +64,10 @@ LEFT_OUT_BUCKETS: Final = "ostraka-left-out-buckets"
 
 BUILD: Final = "ostraka-build"
 """The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""
+ENGINE: Final = "ostraka-engine"
+"""The metadata there that names its consensus protocol."""
+VERSION: Final = "ostraka-version"
+"""The metadata there with Ostraka's own version. The reply has the version of etcd's API."""
 
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"
 SIGNED_WATCH: Final = "/ostraka.v1.Signed/Watch"

@@ -52,6 +52,8 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "ls": Command("commands.data.ls.ls", "list keys as paths, like files in directories"),
     "txn": Command("commands.data.txn.txn", "execute a transaction with conditions"),
     "watch": Command("commands.data.watch.watch", "print each change of a key or a range of keys"),
+    "export": Command("commands.data.json_lines.export_keys", "print keys and values as JSON Lines"),
+    "import": Command("commands.data.json_lines.import_keys", "put keys and values from JSON Lines"),
     "compaction": Command("commands.data.kv.compaction", "delete the history of keys before a revision"),
     "keyspace": Group(
         "create, list and show sharded keyspaces",
@@ -232,6 +234,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     ),
     "simulate": Command("commands.tools.simulate.simulate", "test simulated clusters under faults, in virtual time"),
     "lab": Command("commands.tools.lab.lab", "learn a concept of distributed systems, step by step"),
+    "completion": Command("commands.tools.completion.completion", "print the completion script for bash, zsh or fish"),
 }
 
 TOP_LEVEL: Final = Group(

@@ -98,6 +98,7 @@ class Group(Driver):
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
         self._has_renounced = False
         self._make_machine: Final = machine
+        self.engine_name: Final = consensus.name
         self.byzantine: Final = consensus.signs  # True if members may lie, as with PBFT.
         self._decode: Final = msgspec.msgpack.Decoder(consensus.message).decode
         self._decode_record: Final = record_decoder(consensus.record)

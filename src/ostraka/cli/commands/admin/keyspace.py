@@ -13,6 +13,7 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.backup.contents import newest_pairs, open_backup, summary
 from ostraka.backup.revisions import next_revision
+from ostraka.cli.bulk_puts import put_all
 from ostraka.cli.command_table import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
@@ -26,10 +27,7 @@ from ostraka.cli.request import (
     send_request,
 )
 from ostraka.client import Client, Transaction
-from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooLarge
-
-RESTORED_BYTES_PER_TRANSACTION = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
-PAIR_OVERHEAD_BYTES = 100  # Approximate size of a pair in a request, without its key and value.
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 
 
 def create(arguments: Sequence[str]) -> int:
@@ -171,18 +169,9 @@ def _put_all(client: Client, name: str, pairs: Iterator[Any]) -> int:
     """Put all pairs in several transactions. Returns their number. Raises OutcomeUnknown if only a part was written."""
     count = 0
     try:
-        for some in _batches(pairs):
-            try:
-                with client.transaction() as t:
-                    if not count:  # Of two restores at the same time, only one may begin.
-                        _require_empty(t, name)
-                    for pair in some:
-                        t.put(pair.key, pair.value)
-                count += len(some)
-            except TooLarge:  # A put is the shortest request, so it fits if the pair could be written at all.
-                for pair in some:
-                    client.put(pair.key, pair.value)
-                    count += 1
+        # Of two restores at the same time, only one may begin.
+        for written in put_all(client, pairs, lambda t: _require_empty(t, name)):
+            count += written
     except OstrakaError as error:
         if not count:
             raise
@@ -190,21 +179,6 @@ def _put_all(client: Client, name: str, pairs: Iterator[Any]) -> int:
             f"{error}; {count} keys of the backup were written before, so restore it into a new keyspace"
         ) from error
     return count
-
-
-def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:
-    """Divide the pairs into batches, each for one request. A large pair has its own batch."""
-    batch: list[Any] = []
-    size = 0
-    for pair in pairs:
-        added = len(pair.key) + len(pair.value) + PAIR_OVERHEAD_BYTES
-        if batch and size + added > RESTORED_BYTES_PER_TRANSACTION:
-            yield batch
-            batch, size = [], 0
-        batch.append(pair)
-        size += added
-    if batch:
-        yield batch
 
 
 def _range_parser(name: str, description: str, key: str) -> argparse.ArgumentParser:

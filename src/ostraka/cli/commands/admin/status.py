@@ -4,41 +4,53 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
+from rich.filesize import decimal
+
 from ostraka.api import etcd
-from ostraka.api.services import BUILD
+from ostraka.api.services import BUILD, ENGINE, VERSION
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.errors import OstrakaError
 
-_COLUMNS = ("endpoint", "id", "version", "size", "leads", "term", "index", "applied", "errors", "build")
+_MEMBER_COLUMNS = ("endpoint", "name", "id", "engine", "version")
+_COLUMNS = (*_MEMBER_COLUMNS, "size", "leads", "term", "index", "applied", "errors", "build")
+_TRAILERS = {"build": BUILD, "engine": ENGINE, "ostraka_version": VERSION}  # etcd and older members send none.
 
 
 def status(arguments: Sequence[str]) -> int:
     """Run `ostraka status`. Returns the exit code. Endpoints that do not answer are reported as errors."""
     options = command_parser("status", "Show the status of each endpoint.").parse_args(arguments)
     replies, code = [], DONE
+    names: dict[int, str] = {}
     for endpoint in options.endpoints:
         try:
             with open_client(options, [endpoint]) as client:
                 reply, trailers = client.call_with_trailers("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
+                if reply.header.member_id not in names:
+                    with suppress(OstrakaError):  # A learner refuses this call. Another endpoint may know its name.
+                        listed = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest())
+                        names |= {each.ID: each.name for each in listed.members}
         except OstrakaError as error:
             print(f"ostraka status: {error}", file=sys.stderr)
             code = NOT_DONE
         else:
-            replies.append((endpoint, reply, trailers.get(BUILD, "")))  # etcd and older members name no build.
+            replies.append((endpoint, reply, {field: trailers.get(name, "") for field, name in _TRAILERS.items()}))
+    for _, reply, details in replies:
+        details["name"] = names.get(reply.header.member_id, "")
     output_format = options.output or "table"
     if replies or output_format != "table":
-        rows = [_row(*each) for each in replies]
-        document = [{"endpoint": name, "status": as_dict(reply), "build": build} for name, reply, build in replies]
-        print_as(output_format, [], _COLUMNS, rows, document)
+        document = [{"endpoint": name, "status": as_dict(reply), **details} for name, reply, details in replies]
+        print_as(output_format, [], _COLUMNS, [_row(*each) for each in replies], document)
     return code
 
 
-def _row(endpoint: str, reply: Any, build: str) -> Sequence[object]:
-    member = reply.header.member_id
+def _row(endpoint: str, reply: Any, details: dict[str, str]) -> Sequence[object]:
+    version = details["ostraka_version"] or f"API {reply.version}"
+    member = (endpoint, details["name"], f"{reply.header.member_id:x}", details["engine"], version)
     numbers = (reply.raftTerm, reply.raftIndex, reply.raftAppliedIndex)
-    leads = reply.leader == member
-    return endpoint, f"{member:x}", reply.version, reply.dbSize, leads, *numbers, ", ".join(reply.errors), build
+    leads = reply.leader == reply.header.member_id
+    return *member, decimal(reply.dbSize), leads, *numbers, ", ".join(reply.errors), details["build"]

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import argparse
 import os
+import sys
 from collections.abc import Sequence
+from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.cli.printing import Cell, Exact
 from ostraka.cli.request import (
     Table,
     add_consistency_options,
@@ -19,20 +23,32 @@ from ostraka.cli.request import (
     send_request,
 )
 
+MAX_INPUT_BYTES: Final = 256 << 20  # Maximum size of a value on standard input. Members accept much less by default.
+
 
 def put(arguments: Sequence[str]) -> int:
-    """Run `ostraka put KEY VALUE`. Returns the exit code."""
+    """Run `ostraka put KEY [VALUE]`. Returns the exit code."""
     parser = command_parser("put", "Set the value of a key.")
     parser.add_argument("key")
-    parser.add_argument("value")
+    # With nargs="?", argparse would refuse an option between the key and the value.
+    parser.add_argument("value", help="default: the exact bytes of standard input").required = False
     add_keyspace_option(parser)
     parser.add_argument(
         "--lease", type=lease_id, default=0, metavar="ID", help="attach the key to this lease: it is deleted with it"
     )
     options = parser.parse_args(arguments)
-    key, value = os.fsencode(options.key), os.fsencode(options.value)
-    request = etcd.PutRequest(key=key, value=value, lease=options.lease)
+    value = _read_value(parser) if options.value is None else os.fsencode(options.value)
+    request = etcd.PutRequest(key=os.fsencode(options.key), value=value, lease=options.lease)
     return send_request(options, "/etcdserverpb.KV/Put", request, lambda reply: ["OK"], _REVISION_TABLE)
+
+
+def _read_value(parser: argparse.ArgumentParser) -> bytes:
+    """The value on standard input. An empty one is refused, as by etcdctl: the pipe's writer may have failed."""
+    has_input = sys.stdin is not None and sys.stdin.readable() and not sys.stdin.isatty()
+    value = sys.stdin.buffer.read(MAX_INPUT_BYTES + 1) if has_input else b""
+    if not 0 < len(value) <= MAX_INPUT_BYTES:
+        parser.error(f"give the value as an argument, or 1 byte to {MAX_INPUT_BYTES >> 20} MiB on standard input")
+    return value
 
 
 def get(arguments: Sequence[str]) -> int:
@@ -47,15 +63,20 @@ def get(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--serializable", action="store_true", help="read from one member only: faster, but the data may be outdated"
     )
+    parser.add_argument("--print-value-only", action="store_true", help="print the values without their keys")
     add_consistency_options(parser)
     options = parser.parse_args(arguments)
+    if options.print_value_only and options.output:
+        parser.error("--print-value-only is for plain lines: omit -o")
     key, end = selected_range(options)
     request = etcd.RangeRequest(
         key=key, range_end=end, limit=options.limit, revision=options.rev, serializable=options.serializable
     )
-    return send_request(
-        options, "/etcdserverpb.KV/Range", request, lambda reply: key_value_lines(reply.kvs), _GET_TABLE
-    )
+
+    def lines(reply: Any) -> Sequence[Cell]:
+        return [Exact(kv.value) for kv in reply.kvs] if options.print_value_only else key_value_lines(reply.kvs)
+
+    return send_request(options, "/etcdserverpb.KV/Range", request, lines, _GET_TABLE)
 
 
 def delete(arguments: Sequence[str]) -> int:

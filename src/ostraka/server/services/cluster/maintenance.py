@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from ostraka import __version__
 from ostraka.api import etcd
-from ostraka.api.services import BUILD
+from ostraka.api.services import BUILD, ENGINE, VERSION
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -84,8 +85,9 @@ class Maintenance:
         methods.unary(f"{_SERVICE}/Downgrade", self.downgrade)
 
     def _status_with_build(self, rpc: Rpc, ask: Any) -> Result:
-        """Answer with the status. etcd's reply has no field for the build, so the trailers name it."""
-        rpc.call.reply_trailers = lambda: metadata_block([(BUILD, BUILD_NAME)])
+        """Answer with the status. etcd's reply has no fields for build, engine and version: the trailers name them."""
+        trailers = [(BUILD, BUILD_NAME), (ENGINE, self.member.group.engine_name), (VERSION, __version__)]
+        rpc.call.reply_trailers = lambda: metadata_block(trailers)
         return self.status()
 
     def status(self) -> bytes | Refusal:

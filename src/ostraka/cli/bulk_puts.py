@@ -1,0 +1,44 @@
+"""Writes many keys, in transactions that fit into a request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from ostraka.client import Client, Transaction
+from ostraka.errors import TooLarge
+
+BATCH_BYTES: Final = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
+PAIR_OVERHEAD_BYTES: Final = 100  # Approximate size of a pair in a request, without its key and value.
+
+
+def put_all(client: Client, pairs: Iterator[Any], check: Callable[[Transaction], None] | None = None) -> Iterator[int]:
+    """Put all pairs, and yield the number of keys after each write. `check` runs in the first transaction."""
+    for some in _batches(pairs):
+        try:
+            with client.transaction() as t:
+                if check is not None:
+                    check(t)
+                for pair in some:
+                    t.put(pair.key, pair.value)
+            yield len(some)
+        except TooLarge:  # A put is the shortest request, so it fits if the pair could be written at all.
+            for pair in some:
+                client.put(pair.key, pair.value)
+                yield 1
+        check = None
+
+
+def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:
+    """Divide the pairs into batches, each for one request. A large pair has its own batch."""
+    batch: list[Any] = []
+    size = 0
+    for pair in pairs:
+        added = len(pair.key) + len(pair.value) + PAIR_OVERHEAD_BYTES
+        if batch and size + added > BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(pair)
+        size += added
+    if batch:
+        yield batch

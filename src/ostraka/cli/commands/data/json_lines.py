@@ -1,0 +1,113 @@
+"""`ostraka export` and `import`: keys and values as JSON Lines."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from tempfile import TemporaryFile
+from typing import Any, BinaryIO, Final
+
+import msgspec
+
+from ostraka.api import etcd
+from ostraka.cli.bulk_puts import put_all
+from ostraka.cli.connection import open_client
+from ostraka.cli.request import DONE, add_keyspace_option, command_parser, integer, print_error
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.text import read_lines
+
+PAGE: Final = 150  # Keys in one request. With the largest values, the reply is still below the limit of a range.
+MAX_LINE_CHARACTERS: Final = 64 << 20
+
+
+class Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
+    """A key and its value, each as text, or in base64 if it is not UTF-8."""
+
+    key: str | None = None
+    key_base64: bytes | None = None
+    value: str | None = None
+    value_base64: bytes | None = None
+    lease: str | None = None  # Its id, hexadecimal.
+
+
+def export_keys(arguments: Sequence[str]) -> int:
+    """Run `ostraka export [PREFIX]`. Returns the exit code."""
+    parser = command_parser("export", "Print the keys that begin with PREFIX as JSON Lines, all at the same revision.")
+    parser.add_argument("prefix", nargs="?", default="")
+    parser.add_argument("--rev", type=integer(0), default=0, metavar="REVISION", help="default: 0, the latest")
+    add_keyspace_option(parser)
+    options = parser.parse_args(arguments)
+    try:
+        with open_client(options) as client:
+            for pair in client.scan(prefix=os.fsencode(options.prefix), revision=options.rev, page=PAGE):
+                line = Line(*_fields(pair.key), *_fields(pair.value), f"{pair.lease:x}" if pair.lease else None)
+                sys.stdout.buffer.write(msgspec.json.encode(line) + b"\n")
+    except BrokenPipeError:
+        raise
+    except (OstrakaError, OSError) as error:
+        return print_error(Refused(f"{error}; the export is incomplete"))
+    return DONE
+
+
+def import_keys(arguments: Sequence[str]) -> int:
+    """Run `ostraka import FILE`. Returns the exit code."""
+    parser = command_parser(
+        "import",
+        'Put the keys of a file with lines such as {"key": "a", "value": "1"}. Existing keys are overwritten. All '
+        "lines are checked before the first is written. Lines with a lease are skipped.",
+    )
+    parser.add_argument("file", nargs="?", default="-", help="default: standard input")
+    add_keyspace_option(parser)
+    options = parser.parse_args(arguments)
+    name, count = "standard input" if options.file == "-" else options.file, 0
+    try:
+        with ExitStack() as stack:
+            # The lines are read twice. A pipe can't do that, and a file could change in between.
+            copy = stack.enter_context(TemporaryFile())
+            shutil.copyfileobj(sys.stdin.buffer if options.file == "-" else stack.enter_context(open(name, "rb")), copy)
+            leased = sum(pair is None for pair in _pairs(copy, name))
+            for written in put_all(stack.enter_context(open_client(options)), filter(None, _pairs(copy, name))):
+                count += written
+    except (OstrakaError, OSError) as error:
+        if count:
+            return print_error(OutcomeUnknown(f"{error}; but {count} keys were imported before: import the file again"))
+        return print_error(error if isinstance(error, OstrakaError) else Refused(f"{error}; nothing was written"))
+    print(f"{count} keys are imported" + (f"; {leased} keys with a lease are skipped" if leased else ""))
+    return DONE
+
+
+def _fields(data: bytes) -> tuple[str | None, bytes | None]:
+    try:
+        return data.decode(), None
+    except UnicodeDecodeError:
+        return None, data
+
+
+def _data(name: str, text: str | None, data: bytes | None) -> bytes:
+    if (text is None) == (data is None):
+        raise ValueError(f"it needs either `{name}` or `{name}_base64`")
+    return data or (text or "").encode()
+
+
+def _pairs(file: BinaryIO, name: str) -> Iterator[Any]:
+    """The `KeyValue` of each line. None for a key with a lease, which would stay for ever here. Raises Refused."""
+    number = 1
+    try:
+        for text in read_lines(file, MAX_LINE_CHARACTERS):
+            if text.strip():
+                line = msgspec.json.decode(text, type=Line)
+                key, value = _data("key", line.key, line.key_base64), _data("value", line.value, line.value_base64)
+                if not key:
+                    raise ValueError("the key is empty")
+                yield None if line.lease else etcd.KeyValue(key=key, value=value)
+            number += 1
+    except UnicodeError:
+        raise Refused(f"{name}, line {number}: this is not UTF-8: convert the file; nothing was written") from None
+    except (ValueError, msgspec.DecodeError) as error:
+        raise Refused(
+            f'{name}, line {number}: {error}: give one object with strings in each line, such as {{"key": "a", '
+            '"value": "1"}; nothing was written'
+        ) from None

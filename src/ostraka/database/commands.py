@@ -119,8 +119,8 @@ class Permission(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_
 class Keyspace(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """A sharded keyspace and its consensus groups.
 
-    Its first ranges: `splits` cut all keys into ranges, and range i belongs to the group `data[i % len(data)]`. The
-    ledger is also the first data group.
+    Its first ranges: `splits` cut all keys into ranges, and range i belongs to the group `data[i % n]`, where n is
+    the number of groups with which it began. The ledger is also the first data group.
     """
 
     name: str
@@ -128,7 +128,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_un
     ledger: GroupId
     data: tuple[GroupId, ...]
     splits: tuple[bytes, ...]
-    voters: tuple[NodeId, ...]  # The voters with which all its groups began.
+    voters: tuple[NodeId, ...]  # The voters with which all its groups began, unless it was created with placements.
 
     @property
     def groups(self) -> tuple[GroupId, ...]:
@@ -624,6 +624,60 @@ class SetNodeState(Command, frozen=True, tag=92):
     state: NodeState
 
 
+class CreatePlacedKeyspace(Command, frozen=True, tag=100):
+    """As `CreateKeyspace`, for a keyspace with this number of replicas. Since version 12, like the next five."""
+
+    name: str
+    splits: tuple[bytes, ...]
+    replicas: Unsigned
+    nodes: tuple[tuple[Unsigned, ...], ...]  # The nodes of each group, its preferred leader first.
+
+
+class SetReplicas(Command, frozen=True, tag=101):
+    """Change a keyspace's number of replicas. Errors: it doesn't exist; the members have changed.
+
+    `voters`, `learners`: the members. They have the replicas of a keyspace that was not placed before.
+    """
+
+    name: str
+    replicas: Unsigned
+    voters: tuple[Unsigned, ...]
+    learners: tuple[Unsigned, ...] = ()
+
+
+class BeginPlacement(Command, frozen=True, tag=102):
+    """Move a group to these nodes. Errors: its placement has another version; a new node is not active."""
+
+    group: Unsigned
+    version: Unsigned
+    nodes: tuple[Unsigned, ...]  # The preferred leader is the first one.
+    reason: str
+
+
+class EndPlacement(Command, frozen=True, tag=103):
+    """Record that a group has carried out this version of its placement. Error: there is a newer version."""
+
+    group: Unsigned
+    version: Unsigned
+
+
+class AddDataGroup(Command, frozen=True, tag=104):
+    """Add a group without ranges to the placed keyspace with this number, if that still has this many `groups`."""
+
+    keyspace: Unsigned
+    groups: Unsigned
+    nodes: tuple[Unsigned, ...]
+
+
+class SetFullNodes(Command, frozen=True, tag=105):
+    """Record the nodes that have no room left."""
+
+    nodes: tuple[Unsigned, ...]
+
+
+PlacementCommand = CreatePlacedKeyspace | SetReplicas | BeginPlacement | EndPlacement | AddDataGroup | SetFullNodes
+
+
 class Calls(Command, frozen=True, tag=60):
     """Call methods of replicated objects: see `model.machine.Application`. Only members propose this command."""
 
@@ -691,6 +745,10 @@ class AwaitsRevision(msgspec.Struct, frozen=True, gc=False):
 
 class ListKeyspaces(msgspec.Struct, frozen=True, gc=False):
     """List the sharded keyspaces, in the order of their creation. Answer: a tuple of `Keyspace`."""
+
+
+class ListPlacements(msgspec.Struct, frozen=True, gc=False):
+    """Read the nodes of all placed groups. Answer: `model.placement.Placements`."""
 
 
 class ReadFirstRevision(msgspec.Struct, frozen=True, gc=False):
@@ -962,6 +1020,7 @@ decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
     | CreateKeyspace
     | DeleteKeyspace
     | DeleteClosedKeyspace
+    | PlacementCommand
     | _BucketCommand
     | Calls
 ).decode

@@ -3,8 +3,8 @@
 All state is in the table. An instance caches sessions, leases, users, the row `z` and the digest's sums of its table,
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
-`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zn` to `nodes`, and `z zf zg zt` to `state`. Rows that begin with
-a zero byte belong to the node.
+`buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zp zq` to `placement`, `zn` to `nodes`, and `z zf zg zt` to
+`state`. Rows that begin with a zero byte belong to the node.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ import msgspec
 from ostraka.database import commits, compaction, error_messages, lease, mvcc, results, txn
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
-from ostraka.database.cluster import buckets, keyspaces, members, nodes
+from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
 from ostraka.database.commands import (
     COMMAND_VERSION,
     RELEASED_VERSIONS,
     VERSION_11,
     VERSION_12,
+    AddDataGroup,
     AddMember,
     AddNode,
     Alarm,
@@ -34,6 +35,7 @@ from ostraka.database.commands import (
     AuthDone,
     AuthEnable,
     AwaitsRevision,
+    BeginPlacement,
     Calls,
     CallsDone,
     ChangeRing,
@@ -49,6 +51,7 @@ from ostraka.database.commands import (
     CompareStates,
     CreateBucket,
     CreateKeyspace,
+    CreatePlacedKeyspace,
     DatabaseStatus,
     DeleteBucket,
     DeleteClosedKeyspace,
@@ -56,6 +59,7 @@ from ostraka.database.commands import (
     DeleteRange,
     Done,
     DueLeaseList,
+    EndPlacement,
     Failure,
     ForServer,
     ForUser,
@@ -83,7 +87,9 @@ from ostraka.database.commands import (
     ListLeases,
     ListMembers,
     ListNodes,
+    ListPlacements,
     MemberVersion,
+    PlacementCommand,
     Publish,
     Put,
     PutDone,
@@ -101,7 +107,9 @@ from ostraka.database.commands import (
     ReserveKeys,
     SessionBegun,
     SetAlarm,
+    SetFullNodes,
     SetNodeState,
+    SetReplicas,
     SetSessionKey,
     Sweep,
     SweepDone,
@@ -171,6 +179,7 @@ _SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
     SetSessionKey,
 )
 _SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (
+    *get_args(PlacementCommand),
     DeleteClosedKeyspace,
     RaiseRevision,
     AddNode,
@@ -239,6 +248,12 @@ class Database:
             ForUser: self._execute_for_user,
             ForServer: self._execute_for_server,
             CreateKeyspace: partial(self._create, keyspaces.create),
+            CreatePlacedKeyspace: partial(self._create, keyspaces.create_placed),
+            SetReplicas: partial(self._notify_if_done, keyspaces.set_replicas),
+            AddDataGroup: partial(self._notify_if_done, keyspaces.add_group),
+            BeginPlacement: partial(self._notify_if_done, placement.begin),
+            EndPlacement: partial(self._notify_if_done, placement.end),
+            SetFullNodes: partial(self._notify_if_done, placement.set_full_nodes),
             CreateBucket: partial(self._create, buckets.create),
             DeleteBucket: partial(self._notify_if_done, buckets.delete),
             ChangeRing: partial(self._notify_if_done, buckets.change_ring),
@@ -333,6 +348,8 @@ class Database:
                 return table.get(RESTORED_KEY) is not None
             case ListKeyspaces():
                 return keyspaces.known(table)
+            case ListPlacements():
+                return placement.known(table)
             case ReadFirstRevision():
                 return keyspaces.first_revision(table, query.name)
             case ListDeletedGroups():

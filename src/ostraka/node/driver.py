@@ -15,14 +15,18 @@ from ostraka.errors import StorageError
 from ostraka.model.effects import Record
 from ostraka.model.events import Event
 from ostraka.model.ids import Duration, GroupId, Index, Instant, NodeId, SaveToken
+from ostraka.model.placement import log_id
+from ostraka.node.replica_ids import ReplicaIds
 
 
 class Driver(ABC):
     """Passes events to a replica, and carries out its effects."""
 
-    def __init__(self, group_id: GroupId, can_recover_log: bool) -> None:
-        """`group_id`: identifies the replica in the log, in the store, and in frames between members."""
+    def __init__(self, group_id: GroupId, can_recover_log: bool, node: NodeId = 0, since: int = 0) -> None:
+        """`group_id`: identifies the replica in the store, and in frames. `node`, `since`: see `PlacedReplica`."""
         self.id: Final = group_id
+        self.log_id: Final = log_id(group_id, since)
+        self.ids: Final = ReplicaIds(node, since)
         self.can_recover_log: Final = can_recover_log  # See `Consensus`.
         self.inbox: list[Event] = []  # The events for the next turn.
         self.deadline: Instant | None = None  # The replica's deadline after its last step.

@@ -1,7 +1,8 @@
 """The write-ahead log that all replicas of a host share, and the rule "save before send".
 
 A message that promises something waits until its records are durable. Terms and votes have a second copy
-(`storage.log.hard_state`), and count as durable only when both copies are.
+(`storage.log.hard_state`), and count as durable only when both copies are. The log knows a group by the
+`Driver.log_id` of its replica.
 """
 
 from __future__ import annotations
@@ -77,6 +78,10 @@ class DurableLog:
         self.keep_hard_state(driver, driver.log_damage)
         self.hard_states.waits(self.wal.last + 1)
 
+    def log_ids(self) -> set[GroupId]:
+        """The ids of all replicas that have saved something, and were not forgotten."""
+        return {*self.hard_states.groups, *self._replay}
+
     def forget(self, group_id: GroupId) -> None:
         """Release all records of a deleted group."""
         self.hard_states.forget(group_id)
@@ -90,14 +95,14 @@ class DurableLog:
         sequence = hard = 0
         for record in effect.records:
             mark = record.mark()
-            sequence = self.wal.append(driver.id, _encode(record), mark)
+            sequence = self.wal.append(driver.log_id, _encode(record), mark)
             if not mark and not hard:
                 hard = sequence
-        if hard and driver.can_recover_log and driver.id in self._host.drivers:
+        if hard and driver.can_recover_log and self._host.runs(driver):
             self.keep_hard_state(driver, driver.log_damage if driver.is_recovering_log() else "")
             self.hard_states.waits(hard)
         driver.unsaved.append((sequence, effect.token))
-        self._saving[driver.id] = driver
+        self._saving[driver.log_id] = driver
         self._unsynced = True
 
     def send(self, driver: Driver, effect: effects.Send) -> None:
@@ -107,19 +112,22 @@ class DurableLog:
             if token > effect.after:
                 break
             durable = max(durable, sequence)  # The message waits for this save.
-        frame = wire.encode_message(driver.id, effect.message, own.life, own.generation, own.began, durable)
+        to, ids = effect.to, driver.ids
+        if ids.added:
+            log = own.life, own.generation, own.began, durable
+            frame, to = wire.encode_for_replicas(driver.id, effect.message, log, ids.since, to), ids.nodes_of(to)
+        else:
+            frame = wire.encode_message(driver.id, effect.message, own.life, own.generation, own.began, durable)
         if effect.after > driver.saved:
             place = len(driver.unsent)
             while place and driver.unsent[place - 1][0] > effect.after:
                 place -= 1  # Insert this message before those that wait for a later save.
-            driver.unsent.insert(place, (effect.after, effect.to, frame))
+            driver.unsent.insert(place, (effect.after, to, frame))
             return
-        for member in effect.to:
+        for member in to:
             self._host.network.send(member, frame)
 
-    def load(
-        self, group_id: GroupId, first: Index, last: Index, size: int, done: Callable[[list[bytes]], None]
-    ) -> None:
+    def load(self, driver: Driver, first: Index, last: Index, size: int, done: Callable[[list[bytes]], None]) -> None:
         """Read entries of a group from the log; see `Wal.load`.
 
         If durable entries can't be read, the node stops. The next start finds out what is wrong.
@@ -128,10 +136,10 @@ class DurableLog:
         def loaded(payloads: list[bytes], error: StorageError | None) -> None:
             if error is not None and not self._host.stopped:
                 self._host.fail(error)
-            elif not self._host.stopped and group_id in self._host.drivers:  # It may have been deleted meanwhile.
+            elif not self._host.stopped and self._host.runs(driver):  # It may have been deleted meanwhile.
                 done(payloads)
 
-        self._host.unless_stalled(partial(self.wal.load, group_id, first, last, size, loaded))
+        self._host.unless_stalled(partial(self.wal.load, driver.log_id, first, last, size, loaded))
 
     # Syncs.
 
@@ -170,7 +178,7 @@ class DurableLog:
         for driver in saving.values():
             self._send_waiting(driver, upto)
             if driver.unsaved:
-                self._saving[driver.id] = driver
+                self._saving[driver.log_id] = driver
         self._host.network.flush()
 
     def _send_waiting(self, driver: Driver, upto: int) -> None:
@@ -188,8 +196,8 @@ class DurableLog:
 
     def keep_hard_state(self, driver: Driver, log_damage: str) -> None:
         """Update the second copy of a replica's hard state. The next `sync` writes it."""
-        records = tuple(self._hard_state_records(driver.id)) if driver.can_recover_log else ()
-        self.hard_states.keep(driver.id, Kept(records, driver.can_recover_log, log_damage))
+        records = tuple(self._hard_state_records(driver.log_id)) if driver.can_recover_log else ()
+        self.hard_states.keep(driver.log_id, Kept(records, driver.can_recover_log, log_damage))
 
     def begin_generation(self, generation: int) -> None:
         """Continue in this generation after a rollback, once it is durable: see `node.recovery.rollback`."""
@@ -198,9 +206,12 @@ class DurableLog:
 
     def _hard_state_records(self, group_id: GroupId) -> list[bytes]:
         """The group's hard state, also if the group was not opened yet."""
-        if group_id in self._host.drivers:
-            return [_encode(record) for record in self._host.drivers[group_id].hard_state()]
+        if (driver := self._writer_of(group_id)) is not None:
+            return [_encode(record) for record in driver.hard_state()]
         return list(dict.fromkeys(payload for payload, mark in self._replay.get(group_id, ()) if not mark))
+
+    def _writer_of(self, log_id: GroupId) -> Driver | None:
+        return next((each for each in self._host.drivers.values() if each.log_id == log_id), None)
 
     # Maintenance.
 
@@ -220,7 +231,7 @@ class DurableLog:
         """Append the entries of groups with few writes again, so that old segments of the log can be deleted."""
         max_size = None if self.wal.holders(MAX_SEGMENTS) else self._host.upkeep.segment_size // 64
         for group_id in self.wal.holders(MAX_SEGMENTS_FOR_SHORT_LOGS):
-            driver = self._host.drivers.get(group_id)  # A group that was not opened yet needs all its records.
+            driver = self._writer_of(group_id)  # A group that was not opened yet needs all its records.
             records = None if driver is None else driver.log_records(max_size)
             if records is not None:
                 self.wal.replace(group_id, records)

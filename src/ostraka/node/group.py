@@ -72,9 +72,10 @@ class Group(Driver):
         machine: Callable[[Table], Machine],
         signer: GroupSigner,
         on_members_changed: Callable[[], None],
+        since: int = 0,
     ) -> None:
         """`on_members_changed` is called after a change of the configuration or of an address."""
-        super().__init__(group_id, consensus.can_recover_log)
+        super().__init__(group_id, consensus.can_recover_log, log.wal.identity.member, since)
         self._host: Final = host
         self._turns: Final = turns
         self._log: Final = log
@@ -92,7 +93,7 @@ class Group(Driver):
         self.notice_observers: list[Observer] = []  # Called after entries that have notices or change the members.
         self.on_installed: list[Callable[[], None]] = []  # Called after a snapshot has replaced the state.
         self.on_members_changed: Final = on_members_changed
-        self.change_checks: Final[list[Callable[[], str]]] = []  # Each returns a reason not to change members, or "".
+        self.change_checks: Final[list[Callable[[Members], str]]] = []  # Each returns a reason against these, or "".
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
@@ -177,7 +178,7 @@ class Group(Driver):
             if error is not None:
                 clock.call_at(clock.now() + self.engine.settings.heartbeat, self._keep_catching_up)
 
-        if self.read_waiters.is_behind and not self._host.stopped and self._host.drivers.get(self.id) is self:
+        if self.read_waiters.is_behind and not self._host.stopped and self._host.runs(self):
             self.read_index(answered)
 
     def change_members(self, members: Members, done: OperationDone, base: Members | None = None) -> None:
@@ -185,11 +186,18 @@ class Group(Driver):
 
         `base`: the configuration that the caller has seen; None: the present one.
         """
-        if refusal := "; ".join(filter(None, [check() for check in self.change_checks])):
+        if refusal := "; ".join(filter(None, [check(members) for check in self.change_checks])):
             self._host.clock.call_soon(lambda: done(MembersChanged(refusal)))
             return
         base = base or self.engine.status().members
         self._start_operation(lambda token: events.ChangeMembers(token, members, base), done)
+
+    def change_replicas(self, replicas: Members, done: OperationDone) -> None:
+        """Change the configuration to these ids of replicas. The engine must lead, and does not forward the change."""
+        self._token += 1
+        self._operations[self._token] = done
+        self.inbox.insert(0, events.ChangeMembers(self._token, replicas))  # Before any event that could depose it.
+        self._turns.schedule(self)
 
     def transfer_leadership(self, to: NodeId, done: OperationDone, alternatives: tuple[NodeId, ...] = ()) -> None:
         """Transfer leadership to this member, or to an alternative that lags less. Only a leader can do that."""
@@ -262,7 +270,8 @@ class Group(Driver):
         return self._host.store.live_size(self.snapshots.prefix)
 
     def status(self) -> Status:
-        return self.engine.status()
+        """The engine's status, with the ids of nodes."""
+        return self.ids.for_host(self.engine.status())
 
     @property
     def applied(self) -> Index:
@@ -293,6 +302,8 @@ class Group(Driver):
         self.finish_turn()
         self.turn_count += 1
         arrived, self.inbox = self.inbox, []
+        if self.ids.added:
+            arrived = [self.ids.for_engine(event) for event in arrived]
         if self._proposals:
             arrived.append(events.Propose(tuple(self._proposals)))
             self._proposals.clear()
@@ -393,7 +404,7 @@ class Group(Driver):
             entries = tuple([self._decode_record(payload).entry for payload in payloads])
             self.add_event(events.Loaded(effect.token, entries))
 
-        self._log.load(self.id, effect.first, effect.last, effect.size, loaded)
+        self._log.load(self, effect.first, effect.last, effect.size, loaded)
 
     def _commit(self, effect: effects.Commit) -> None:
         awaited: dict[Index, dict[int, tuple[Token, ...]]] = {}
@@ -482,7 +493,7 @@ class Group(Driver):
         self.snapshots.hold(self.meta, pieces)
 
     def _fetch_snapshot(self, effect: effects.FetchSnapshot) -> None:
-        self.snapshots.fetch(effect, self._make_machine)
+        self.snapshots.fetch(effects.FetchSnapshot(effect.meta, self.ids.nodes_of(effect.sources)), self._make_machine)
 
     def _install_snapshot(self, effect: effects.InstallSnapshot) -> None:
         self.snapshots.install(effect, self._use_state)
@@ -509,16 +520,17 @@ class Group(Driver):
         self.signer.convict(effect, self.meta.members, self._host.disk, self._host.say)
 
     def _compact(self, effect: effects.Compact) -> None:
-        self._log.wal.release(self.id, effect.below)
+        self._log.wal.release(self.log_id, effect.below)
 
     def _activate_members(self, effect: effects.MembersActive) -> None:
         self.on_members_changed()
 
     def _change_role(self, effect: effects.RoleChanged) -> None:
-        if effect.leader and effect.leader != self.leader:
+        leader = self.ids.node_of(effect.leader)
+        if leader and leader != self.leader:
             self._host.metrics.leader_changes += 1
-        moved = effect.leader != self.leader
-        self.role, self.epoch, self.leader = effect.role, effect.epoch, effect.leader
+        moved = leader != self.leader
+        self.role, self.epoch, self.leader = effect.role, effect.epoch, leader
         if moved:
             self.on_members_changed()
 
@@ -529,7 +541,7 @@ class Group(Driver):
         self._host.say("this member has recovered its log: it votes and serves again")
 
     def _strand(self, effect: effects.Stranded) -> None:
-        others = [each for each in effect.recovering if each != self._log.wal.identity.member]
+        others = [self.ids.node_of(each) for each in effect.recovering if each != self.ids.own]
         raise stranded_error(self.log_damage, others)
 
     def _discarded(self, effect: effects.Discarded) -> None:

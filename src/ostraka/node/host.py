@@ -10,6 +10,7 @@ from ostraka.model import events
 from ostraka.model.engine import Consensus, Engine, Settings
 from ostraka.model.ids import DEFAULT_GROUP, Dice, GroupId, NodeId
 from ostraka.model.machine import Machine, Table
+from ostraka.model.placement import log_id
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.node.clock import Clock
 from ostraka.node.driver import Driver
@@ -24,7 +25,7 @@ from ostraka.node.recovery.log_damage import RECOVERS, require_other_quorum
 from ostraka.node.recovery.rollback import OLDER_COPY
 from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.node.signing import GroupSigner, NoSigner, Signer
-from ostraka.node.snapshots.state_location import group_prefix, record_decoder
+from ostraka.node.snapshots.state_location import claim_state, group_prefix, record_decoder
 from ostraka.node.snapshots.transfer import UNUSED_TIMEOUT
 from ostraka.node.turns import Turns
 from ostraka.sharding.read_memory import ReadMemory
@@ -82,27 +83,29 @@ class Host(HostCore):
         machine: Callable[[Table], Machine],
         members: Members,
         settings: Settings,
+        since: int = 0,
     ) -> Group:
         """Open a group in the state of the last run. `members` is used only for a new group.
 
         The default group is opened before `start`, others also later. `machine` makes the state machine for the group's
         table, and again after each installed snapshot. Raises Corruption for records of another engine, NewerFormat for
-        records of a newer version.
+        records of a newer version. `since`: see `PlacedReplica`.
         """
         decode = record_decoder(consensus.record)
-        records = self.log.take_records(group_id, decode)
-        kept = self.log.hard_state_of(group_id)
+        claim_state(self.store, self.descriptors, group_id, since)
+        records = self.log.take_records(log_id(group_id, since), decode)
+        kept = self.log.hard_state_of(log_id(group_id, since))
         damage = kept.log_damage
         if damage:
             records += [decode(payload) for payload in kept.records]
 
         def restore(applied: SnapshotMeta) -> Engine:
-            now, member, damaged = self.clock.now(), self.identity.member, damage != ""
+            now, member, damaged = self.clock.now(), group.ids.own, damage != ""
             return consensus.restore(member, settings, self.dice, signer.sign, records, applied, now, damaged)
 
         signer = GroupSigner(self.signer, self.identity.cluster, group_id)
         group = Group(
-            self, self.turns, self.log, self.flusher, group_id, consensus, machine, signer, self.links.connect
+            self, self.turns, self.log, self.flusher, group_id, consensus, machine, signer, self.links.connect, since
         )
         self.turns.wakeup.max_interval = min(self.turns.wakeup.max_interval, settings.heartbeat)
         self.groups[group_id] = group
@@ -111,7 +114,7 @@ class Host(HostCore):
         except MissingEntries as missing:
             if not consensus.can_recover_log:
                 raise
-            require_other_quorum(self, group_id, self.identity.member, missing)
+            require_other_quorum(self, group_id, group.ids.own, missing)
             damage = str(missing)
             group.begin(restore, members, damage)
         self.join(group)
@@ -124,7 +127,7 @@ class Host(HostCore):
         return group
 
     def delete_group(self, group_id: GroupId) -> bool:
-        """End a group, and delete its state and its log. No other group may get its id.
+        """End this node's replica of a group, and delete its state and its log. No other replica may get its ids.
 
         Call this again at each start, since a crash may interrupt it. The reason must be durable first: otherwise the
         group would begin again, and could vote twice. Returns False if the store had nothing of the group.
@@ -132,9 +135,10 @@ class Host(HostCore):
         group = self.groups.pop(group_id, None)
         if group is not None:
             group.snapshots.release()
-            group.end(StorageError("the keyspace was deleted"))
+            group.end(StorageError("the replica was moved away, or its keyspace was deleted"))
             group.commit_table()
             del self.drivers[group_id]
+            self.log.forget(group.log_id)
             self.links.connect()
         self.log.forget(group_id)
         prefix = group_prefix(group_id)  # Also that of a snapshot that was not installed yet.

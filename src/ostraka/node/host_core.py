@@ -55,6 +55,10 @@ class HostCore:
         self.failed: StorageError | None = None
         self._on_failure: Final = on_failure
 
+    def runs(self, driver: Driver) -> bool:
+        """False once this replica was deleted, also if the node has a new one of the same group."""
+        return self.drivers.get(driver.id) is driver
+
     def attempt(self, act: Callable[[], None]) -> None:
         """Call `act` unless the host has stopped. A failure of the disk stops this node."""
         if self.stopped:

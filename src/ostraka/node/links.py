@@ -11,6 +11,7 @@ import msgspec
 from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
+from ostraka.node.driver import Driver
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.probation import Probation
@@ -38,6 +39,7 @@ class Links:
         self.address_of: Callable[[NodeId], str | None] = host.initial_addresses.get  # A member's peer URL, if known.
         self.probation: Probation | None = None  # Frames of other members are dropped until the probation ends.
         self.check_disk: CheckDisk = lambda member, disk, answer: None
+        self.on_usage: Callable[[NodeId, wire.Usage], None] = lambda node, usage: None  # Set by `Reports`.
         self._host: Final = host
         self._identity: Final = identity
         self._groups: Final = groups
@@ -98,7 +100,9 @@ class Links:
                 self._host.metrics.messages_discarded += 1
             elif isinstance(said, wire.ConsensusMessage):
                 if self._rollbacks.witness.admits(sender, said) or self._rollbacks.tolerates(sender):
-                    driver.received(sender, said.message)
+                    self._deliver(driver, sender, said)
+            elif isinstance(said, wire.Usage):
+                self.on_usage(sender, said)
             elif isinstance(said, wire.Witnessed):
                 self._rollbacks.check(sender, said)
             elif isinstance(said, wire.CheckDisk):
@@ -109,6 +113,18 @@ class Links:
             self._host.metrics.frames_undecodable += 1
         except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
             self._host.fail(failure)
+
+    def _deliver(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> None:
+        """Pass on a message, unless it is for an earlier or a later replica of its group on this node."""
+        ids = driver.ids
+        if type(said) is wire.ReplicaMessage:
+            sender, is_addressed = ids.learn(sender, said.since), ids.own in said.to
+        else:
+            is_addressed = not ids.since
+        if is_addressed:
+            driver.received(sender, said.message)
+        else:
+            self._host.metrics.messages_discarded += 1
 
     # Probation.
 

@@ -32,7 +32,7 @@ class Turns:
 
     def schedule(self, driver: Driver) -> None:
         """Step this replica at the end of the present turn, or after `start`."""
-        self._scheduled[driver.id] = driver
+        self._scheduled[driver.log_id] = driver
         if not self._turn_is_due and self._host.started:
             self._turn_is_due = True
             self._host.clock.call_soon(self._turn)

@@ -57,6 +57,22 @@ class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
     durable: int = 0  # Sequence number up to which the log is durable.
 
 
+class ReplicaMessage(ConsensusMessage, frozen=True, gc=False, tag=40):
+    """A consensus message in a group with added replicas, whose ids are not those of nodes: see `model.placement`."""
+
+    since: int = 0  # With the sending node, this identifies the sending replica.
+    to: tuple[NodeId, ...] = ()  # The ids of the receiving replicas.
+
+
+class Usage(Frame, frozen=True, gc=False, tag=41):
+    """A node's regular report to all members, for the planner. Sizes are in bytes."""
+
+    group: GroupId  # The default group.
+    size: int  # The size of all its data.
+    room: int  # The size of the data that it can still take.
+    led: dict[GroupId, tuple[int, int]]  # For each group that it leads: the size, and the entries in a second.
+
+
 class AskChunk(Frame, frozen=True, gc=False, tag=2):
     """A request for the next piece of a snapshot."""
 
@@ -131,7 +147,7 @@ class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
     durable: int
 
 
-AnyFrame = ConsensusMessage | AskChunk | Chunk | NoChunk | CheckDisk | DiskChecked | Witnessed
+AnyFrame = ConsensusMessage | ReplicaMessage | Usage | AskChunk | Chunk | NoChunk | CheckDisk | DiskChecked | Witnessed
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
@@ -158,6 +174,13 @@ def encode_message(
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
     # Making a `Raw` first would copy the message.
     return _encode(ConsensusMessage(group, message, life, generation, began, durable))  # type: ignore[arg-type]
+
+
+def encode_for_replicas(
+    group: GroupId, message: Message, log: tuple[int, int, int, int], since: int, to: tuple[NodeId, ...]
+) -> bytes:
+    """Encode a message as `ReplicaMessage`. `log`: the last four arguments of `encode_message`."""
+    return _encode(ReplicaMessage(group, message, *log, since, to))  # type: ignore[arg-type]
 
 
 def find_mismatch(hello: Hello, mine: Hello) -> str:

@@ -9,29 +9,36 @@ Replies are stored and compared between members, so the text of an error must no
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
 import msgspec
 
+from ostraka.database.cluster import nodes, placement
 from ostraka.database.cluster.members import MembershipStatus, address_of
 from ostraka.database.cluster.names import KEYSPACE_ROWS, name_error
 from ostraka.database.commands import (
+    AddDataGroup,
     Code,
     CreateKeyspace,
+    CreatePlacedKeyspace,
     DeleteClosedKeyspace,
     DeleteKeyspace,
+    Done,
     Failure,
     Keyspace,
     KeyspaceCreated,
+    NodeState,
+    SetReplicas,
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import unreleased_format
-from ostraka.model.ids import DEFAULT_GROUP, GroupId
+from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
 from ostraka.model.machine import Table
+from ostraka.model.placement import MAX_GROUPS, MAX_REPLICAS, PlacedReplica, ReplicaState, Replication
 
-MAX_GROUPS: Final = 64
-"""Maximum number of groups in a cluster, with the default one. Each group costs every member CPU and memory."""
 MAX_SPLITS: Final = 1000
 """Maximum number of split keys of a new keyspace. Each snapshot of a ledger lists all ranges."""
 REVISION_GAP: Final = 1000
@@ -71,16 +78,77 @@ def require_released(table: Table) -> None:
 
 
 def create(table: TrackedTable, command: CreateKeyspace) -> KeyspaceCreated | Failure:
-    """Create a keyspace. Its groups get the next free ids. The first one is also the ledger."""
-    present = known(table.table)
-    last_number, last = _last_ids(table.table)
-    if refused := _error(table.table, command, present):
+    """Create a keyspace with a replica on every member."""
+    if refused := _error(table.table, command):
         return refused
-    data = tuple(range(last + 1, last + 1 + command.data_groups))
-    number = last_number + 1
-    keyspace = Keyspace(command.name, number, data[0], data, command.splits, tuple(sorted({*command.voters})))
-    table.put(KEYSPACE_ROWS[0] + number.to_bytes(8, "big"), _encode(keyspace))
+    return KeyspaceCreated(_add(table, command.name, command.data_groups, command.splits, command.voters))
+
+
+def create_placed(table: TrackedTable, command: CreatePlacedKeyspace) -> KeyspaceCreated | Failure:
+    """Create a keyspace whose groups are on the given nodes."""
+    refused = name_error(table.table, "keyspace", command.name) or replicas_error(command.replicas)
+    if refused := refused or _splits_error(command.splits):
+        return refused
+    if not _fit(table.table, command.nodes):
+        return placement.OUTDATED
+    keyspace = _add(table, command.name, len(command.nodes), command.splits, ())
+    placement.set_replication(table, keyspace, Replication(command.replicas, len(keyspace.groups)))
+    for group, founders in zip(keyspace.groups, command.nodes, strict=True):
+        placement.place(table, group, founders, [PlacedReplica(node) for node in founders])
     return KeyspaceCreated(keyspace)
+
+
+def set_replicas(table: TrackedTable, command: SetReplicas) -> Done | Failure:
+    """Change the number of replicas. The groups of the keyspace no longer follow the members."""
+    keyspace = next((each for each in known(table.table) if each.name == command.name), None)
+    if keyspace is None:
+        return unknown(command.name)
+    if refused := replicas_error(command.replicas):
+        return refused
+    before = placement.known(table.table).keyspaces.get(keyspace.number)
+    if before is None:
+        if not command.voters or sorted((*command.voters, *command.learners)) != _members(table.table):
+            return placement.OUTDATED
+        replicas = [PlacedReplica(node) for node in command.voters]
+        replicas += [PlacedReplica(node, state=ReplicaState.LEAVING) for node in command.learners]
+        for group in keyspace.groups:
+            placement.place(table, group, keyspace.voters, replicas)
+    first_groups = len(keyspace.groups) if before is None else before.first_groups
+    placement.set_replication(table, keyspace, Replication(command.replicas, first_groups))
+    return Done()
+
+
+def add_group(table: TrackedTable, command: AddDataGroup) -> Done | Failure:
+    """Add a group to a placed keyspace."""
+    if command.keyspace not in placement.known(table.table).keyspaces or not _fit(table.table, [command.nodes]):
+        return placement.OUTDATED
+    keyspace = next(each for each in known(table.table) if each.number == command.keyspace)
+    if len(keyspace.groups) != command.groups:
+        return placement.OUTDATED
+    group = _last_ids(table.table)[1] + 1
+    _put(table, msgspec.structs.replace(keyspace, data=(*keyspace.data, group)))
+    placement.place(table, group, command.nodes, [PlacedReplica(node) for node in command.nodes])
+    return Done()
+
+
+def replicas_error(replicas: int) -> Failure | None:
+    """The refusal of this number of replicas, or None."""
+    if 1 <= replicas <= MAX_REPLICAS:
+        return None
+    return _refusal(f"a keyspace can't have {replicas} replicas: request 1 to {MAX_REPLICAS}")
+
+
+def _add(table: TrackedTable, name: str, groups: int, splits: tuple[bytes, ...], voters: Sequence[NodeId]) -> Keyspace:
+    """Add a keyspace. Its groups get the next free ids. The first one is also the ledger."""
+    last_number, last = _last_ids(table.table)
+    data = tuple(range(last + 1, last + 1 + groups))
+    keyspace = Keyspace(name, last_number + 1, data[0], data, splits, tuple(sorted({*voters})))
+    _put(table, keyspace)
+    return keyspace
+
+
+def _put(table: TrackedTable, keyspace: Keyspace) -> None:
+    table.put(KEYSPACE_ROWS[0] + keyspace.number.to_bytes(8, "big"), _encode(keyspace))
 
 
 def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) -> Failure | None:
@@ -92,6 +160,7 @@ def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) 
         table.put(_LAST_IDS + command.name.encode(), b"%d" % (command.revision + REVISION_GAP))
     table.put(_LAST_IDS, _encode(_last_ids(table.table)))
     table.delete(KEYSPACE_ROWS[0] + keyspace.number.to_bytes(8, "big"))
+    placement.forget(table, keyspace)
     return None
 
 
@@ -110,14 +179,32 @@ def _last_ids(table: Table) -> tuple[int, GroupId]:
     return max([number, *[each.number for each in present]]), max([group, *groups])
 
 
-def _error(table: Table, command: CreateKeyspace, present: tuple[Keyspace, ...]) -> Failure | None:
+def _members(table: Table) -> list[NodeId]:
+    return [each.id for each in nodes.known(table) if each.is_member and each.state is not NodeState.REMOVED]
+
+
+def _group_counts(table: Table) -> Counter[NodeId]:
+    """The number of groups on each node, without the default one."""
+    placements = placement.known(table)
+    everywhere = sum(len(each.groups) for each in known(table)) - len(placements.groups)
+    return placement.replica_counts(placements) + Counter(dict.fromkeys(_members(table), everywhere))
+
+
+def _fit(table: Table, groups: Sequence[Sequence[NodeId]]) -> bool:
+    """True if new groups can be placed on these nodes."""
+    added, present = Counter(node for each in groups for node in each), _group_counts(table)
+    are_valid = bool(groups) and all(map(placement.are_distinct, groups)) and placement.are_active(table, list(added))
+    return are_valid and all(present[node] + added[node] < MAX_GROUPS for node in added)
+
+
+def _error(table: Table, command: CreateKeyspace) -> Failure | None:
     """The reason why this keyspace can't be created, or None."""
-    name, splits = command.name, command.splits
-    if refused := name_error(table, "keyspace", name):
+    if refused := name_error(table, "keyspace", command.name):
         return refused
     if not command.data_groups:
         return _refusal("a sharded keyspace needs data groups: request at least one")
-    groups = 1 + sum(len(each.groups) for each in present)
+    counts = _group_counts(table)
+    groups = 1 + max([counts[member] for member in _members(table)], default=0)
     if groups + command.data_groups > MAX_GROUPS:
         free = max(0, MAX_GROUPS - groups)
         return _refusal(
@@ -125,6 +212,15 @@ def _error(table: Table, command: CreateKeyspace, present: tuple[Keyspace, ...])
             f"has at most {MAX_GROUPS} groups: request fewer, as one group can hold many ranges",
             Code.RESOURCE_EXHAUSTED,
         )
+    if refused := _splits_error(command.splits):
+        return refused
+    addresses = [address_of(table, voter) for voter in command.voters]
+    if not addresses or any(each is None or each.status is not MembershipStatus.MEMBER for each in addresses):
+        return _refusal("the members of the cluster have just changed: try again", Code.UNAVAILABLE)
+    return None
+
+
+def _splits_error(splits: Sequence[bytes]) -> Failure | None:
     if len(splits) > MAX_SPLITS:
         return _refusal(f"there are {len(splits)} split keys: give at most {MAX_SPLITS}, and split more ranges later")
     for before, key in pairwise((b"", *splits)):
@@ -133,9 +229,6 @@ def _error(table: Table, command: CreateKeyspace, present: tuple[Keyspace, ...])
                 f"the split key {key[:80]!r} follows {before[:80]!r}: give the split keys in ascending order, each "
                 "once, and none that is empty"
             )
-    addresses = [address_of(table, voter) for voter in command.voters]
-    if not addresses or any(each is None or each.status is not MembershipStatus.MEMBER for each in addresses):
-        return _refusal("the members of the cluster have just changed: try again", Code.UNAVAILABLE)
     return None
 
 

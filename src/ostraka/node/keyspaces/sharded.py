@@ -1,6 +1,6 @@
-"""Sharded keyspaces on one node: their groups, which are on every member, and their coordinators.
+"""Sharded keyspaces on one node: their local replicas, and their coordinators.
 
-A row of the default group describes each keyspace. A member opens the groups of a keyspace as soon as it has applied
+A row of the default group describes each keyspace. A node opens its replicas (`holdings`) as soon as it has applied
 the row and made it durable, and again at each start. So if the log has records of a group, the table has its row. After
 the loss of a table, the log keeps the records until the row is back.
 
@@ -8,8 +8,9 @@ A deletion first closes the keyspace's ledger. Otherwise members that lag in the
 member forgets the keyspace as soon as it has applied the deletion. The groups end as soon as the deletion is durable,
 and again at each start.
 
-All groups get the members of the default group. Its members can change again only after that. Each group has a
-preferred leader, so that the members share the work.
+`node.placement` chooses the nodes of a keyspace with a number of replicas. The groups of any other keyspace get the
+members of the default group, whose members can change again only after that. Each group has a preferred leader, so that
+the nodes share the work.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, get_args
 
 import msgspec
 
@@ -25,13 +26,16 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.keyspaces import unknown
 from ostraka.database.commands import (
+    AddNode,
     CreateKeyspace,
     DeleteClosedKeyspace,
     DeleteKeyspace,
     Done,
     Keyspace,
-    ListDeletedGroups,
     ListKeyspaces,
+    ListNodes,
+    ListPlacements,
+    PlacementCommand,
     ReadFirstRevision,
     ReadStatus,
     decode_reply,
@@ -39,12 +43,14 @@ from ostraka.database.commands import (
 )
 from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.holdings import NodeHoldings
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.placement.placer import Placer
 from ostraka.sharding.commands import (
     KeyRange,
     OwnedRange,
@@ -70,6 +76,7 @@ TAIL_SHARE: Final = 16
 limits of a keyspace's group, whose whole log must fit into memory: see `DurableLog.shorten`.
 """
 
+_CHANGES: Final = (CreateKeyspace, DeleteKeyspace, DeleteClosedKeyspace, AddNode, *get_args(PlacementCommand))
 _EPOCH: Final = 1  # The epoch of the first ranges.
 
 
@@ -90,13 +97,15 @@ class Keyspaces:
         self._settings: Final = settings
         self._timeout: Final = timeout
         self._open: Final[dict[str, OpenKeyspace]] = {}
-        self._ended = self._deleted_groups()  # The groups of the keyspaces whose deletion is durable.
-        for keyspace in self.known():
-            self._open_keyspace(keyspace)
-        host.clock.call_soon(partial(self._end_groups, self._ended))
+        self.placer: Final = Placer(host, group, settings.election_timeout)
+        self._followed = self._holdings()  # The last durable state of the catalog on which this node has acted.
+        if not self._followed.is_outdated:
+            self._open_replicas(self._followed)
+            host.clock.call_soon(partial(host.attempt, self._delete_replicas))
+        self.placer.follow(self._followed.placements)
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_rows)
-        group.change_checks.append(self._change_refusal)
+        group.change_checks.append(lambda members: self.change_refusal())
         host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
 
     def get(self, name: str) -> OpenKeyspace | None:
@@ -111,6 +120,11 @@ class Keyspaces:
     def open(self) -> list[OpenKeyspace]:
         """The keyspaces whose groups run on this node."""
         return list(self._open.values())
+
+    def nodes_of(self, group: GroupId) -> tuple[NodeId, ...]:
+        """The nodes that serve a group, as far as this node knows. A placed group's preferred leader is the first."""
+        members = self._group.meta.members
+        return self.placer.routes.get(group) or members.voters + members.learners
 
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the keyspaces' data."""
@@ -170,21 +184,29 @@ class Keyspaces:
     # Opening.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        for notice in outcome.notices:
-            if isinstance(notice, CreateKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
-                self._forget_deleted()  # At once: the next call may be meant for a new keyspace with the same name.
-                self._host.clock.call_soon(self._follow_rows)
+        if any(isinstance(notice, _CHANGES) for notice in outcome.notices):
+            self._forget_deleted()  # At once: the next call may be meant for a new keyspace with the same name.
+            self._host.clock.call_soon(self._follow_rows)
         if outcome.members_changed:
             self._host.clock.call_soon(self._follow_default_group)
 
+    def _holdings(self) -> NodeHoldings:
+        own = self._host.identity.member
+        is_member = all(each.is_member for each in self._group.query(ListNodes()) if each.id == own)
+        return NodeHoldings(self._host, self._group, is_member)
+
     def _follow_rows(self) -> None:
-        """Open the keyspaces that are in the state, and end the deleted ones, once the rows that say so are durable."""
+        """Use the new routes at once. Open and delete replicas once the rows that say so are durable."""
         if self._host.stopped:
             return
         self._forget_deleted()
-        known, deleted = self.known(), self._deleted_groups()
-        if len(known) != len(self._open) or deleted != self._ended:
-            self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, known, deleted)))
+        holdings = self._holdings()
+        self.placer.follow(holdings.placements)
+        for keyspace in holdings.keyspaces:
+            if keyspace.name in self._open:
+                self._open[keyspace.name].update(keyspace)
+        if not holdings.is_outdated and holdings.differs_from(self._followed):
+            self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, holdings)))
 
     def _forget_deleted(self) -> None:
         numbers = {each.number for each in self.known()}
@@ -192,28 +214,23 @@ class Keyspaces:
             del self._open[keyspace.keyspace.name]
             keyspace.end()
 
-    def _follow(self, known: Sequence[Keyspace], deleted: Sequence[GroupId]) -> None:
-        self._ended = deleted
-        self._end_groups(deleted)
-        for each in self.known():  # The state may have changed again during the flush.
-            if each in known:
-                self._open_keyspace(each)
+    def _follow(self, holdings: NodeHoldings) -> None:
+        if holdings.placements.version >= self._followed.placements.version:  # Flushes may end in any order.
+            self._followed = holdings
+            self._delete_replicas()
+            self._open_replicas(holdings)
         self._follow_rows()
 
     def _version(self) -> int:
         version: int = self._group.query(ReadStatus()).cluster_version
         return version
 
-    def _deleted_groups(self) -> Sequence[GroupId]:
-        found: tuple[GroupId, ...] = self._group.query(ListDeletedGroups())
-        return found
-
-    def _end_groups(self, deleted: Sequence[GroupId]) -> None:
-        """End the groups of deleted keyspaces, and return their disk space. The deletion must be durable."""
-        if self._host.stopped:
-            return
-        ended = [group for group in deleted if self._host.delete_group(group)]
-        if ended:
+    def _delete_replicas(self) -> None:
+        """End the replicas that this node no longer has, and return their disk space."""
+        for keyspace in self.open():
+            for group in [each for each in keyspace.groups.values() if self._followed.has_removed(each)]:
+                keyspace.remove_replica(group.id)
+        if self._followed.delete_others():
             with suppress(Overloaded):  # There is no room for it: `DiskSpaceMonitor` will try again.
                 self._host.flusher.compact(self._compacted)
 
@@ -221,15 +238,29 @@ class Keyspaces:
         if isinstance(failure, StorageError):
             self._host.fail(failure)
 
-    def _open_keyspace(self, keyspace: Keyspace) -> None:
+    def _open_replicas(self, holdings: NodeHoldings) -> None:
+        for keyspace in self.known():  # The state may have changed again during the flush.
+            if keyspace.number in holdings.numbers:
+                self._open_keyspace(keyspace, holdings)
+
+    def _open_keyspace(self, keyspace: Keyspace, holdings: NodeHoldings) -> None:
+        """Open the keyspace and its local replicas, as far as they are not open."""
+        host, placements, first = self._host, holdings.placements, self._group.query(ReadFirstRevision(keyspace.name))
+        replication = placements.keyspaces.get(keyspace.number)
+        groups = {}
+        for group, machine in machines(keyspace, first, replication.first_groups if replication else 0).items():
+            if group in holdings.replicas and group not in host.groups:
+                founders = Members(placements.groups[group].founders if replication else keyspace.voters)
+                settings, since = self._group_settings(keyspace, group), holdings.replicas[group]
+                groups[group] = host.open_group(group, self._consensus, machine, founders, settings, since)
+                groups[group].catch_up()
         if keyspace.name in self._open:
-            return
-        groups, first = {}, self._group.query(ReadFirstRevision(keyspace.name))
-        for group, machine in machines(keyspace, first).items():
-            settings = self._group_settings(keyspace, group)
-            groups[group] = self._host.open_group(group, self._consensus, machine, Members(keyspace.voters), settings)
-            groups[group].catch_up()
-        self._open[keyspace.name] = OpenKeyspace(self._host, keyspace, groups, self._timeout, self._version, first)
+            for opened in groups.values():
+                self._open[keyspace.name].add_replica(opened)
+        else:
+            self._open[keyspace.name] = OpenKeyspace(
+                host, keyspace, groups, self._timeout, self._version, first, self.nodes_of
+            )
 
     def _group_settings(self, keyspace: Keyspace, group: GroupId) -> Settings:
         """The settings of a keyspace's group."""
@@ -261,18 +292,19 @@ class Keyspaces:
         self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
         self._follow_default_group()
         auth = self._group.query(ReadAuth())
-        for keyspace in self.open():
+        for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
                 keyspace.tidy(auth)
-            elif keyspace.is_leader:
+            else:
                 self.delete(keyspace, _ignore)
 
     def _follow_default_group(self) -> None:
-        """Choose the preferred leaders again, and give all groups the present members."""
+        """Choose the preferred leaders again, and give the present members to all groups that are not placed."""
         if self._host.stopped:
             return
-        groups = [group for keyspace in self._open.values() for group in keyspace.groups.values()]
-        for keyspace in self._open.values():
+        keyspaces = [each for each in self.open() if each.keyspace.number not in self.placer.placements.keyspaces]
+        groups = [group for keyspace in keyspaces for group in keyspace.groups.values()]
+        for keyspace in keyspaces:
             for group in keyspace.groups.values():
                 group.set_priority(self._priority(keyspace.keyspace, group.id))
         # Each member of a group requests the change: the group's leader may have been removed before it learned of the
@@ -286,13 +318,13 @@ class Keyspaces:
         else:
             self._change_members(mine, None)
 
-    def _change_refusal(self) -> str:
+    def change_refusal(self) -> str:
         """The reason why the default group's members can't be changed now; "": they can.
 
         A group that has missed several changes could have lost all its members. So each change waits for all groups.
         """
-        wanted = self._group.meta.members
-        for group_id in (each for keyspace in self.known() for each in keyspace.groups):
+        wanted, placed = self._group.meta.members, self.placer.placements.groups
+        for group_id in (each for keyspace in self.known() for each in keyspace.groups if each not in placed):
             present = self._host.groups[group_id].status().members if group_id in self._host.groups else Members(())
             if present.outgoing or {*present.voters} != {*wanted.voters} or {*present.learners} != {*wanted.learners}:
                 return (
@@ -314,7 +346,8 @@ class Keyspaces:
 
     def _change_members(self, groups: Sequence[Group], error: OstrakaError | None) -> None:
         for group in groups if error is None else ():
-            if (members := self._next_members(group)) is not None:
+            is_placed = group.id in self._group.query(ListPlacements()).groups  # It may have been placed meanwhile.
+            if not is_placed and (members := self._next_members(group)) is not None:
                 group.change_members(members, _ignore, group.status().members)
 
 
@@ -322,16 +355,18 @@ def _ignore(error: OstrakaError | None) -> None:
     """Ignore the result of a change: the next round of maintenance repeats it if necessary."""
 
 
-def machines(keyspace: Keyspace, first_revision: Timestamp = 0) -> dict[GroupId, Callable[[Table], Machine]]:
-    """The state machines of the keyspace's groups, with its first ranges."""
-    data = keyspace.data
+def machines(
+    keyspace: Keyspace, first_revision: Timestamp = 0, first_groups: int = 0
+) -> dict[GroupId, Callable[[Table], Machine]]:
+    """The state machines of the keyspace's groups, with its first ranges. `first_groups`: see `Replication`."""
+    data = keyspace.data[: first_groups or None]
     starts = (b"", *keyspace.splits)
     ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
     owners = [data[place % len(data)] for place in range(len(ranges))]
     owned = [OwnedRange(*keys, _EPOCH, ((0, owner),)) for keys, owner in zip(ranges, owners, strict=True)]
     ledger = partial(Ledger, groups=data, ranges=owned, clock=first_revision or 1)
     found: dict[GroupId, Callable[[Table], Machine]] = {}
-    for group in data:
+    for group in keyspace.data:
         held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
         shard = partial(Shard, group=group, ranges=held, compacted=first_revision)
         found[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard

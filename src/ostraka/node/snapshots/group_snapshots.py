@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ostraka.model import effects, events
-from ostraka.model.ids import Index, Instant, NodeId
+from ostraka.model.ids import SECOND, Index, Instant, NodeId
 from ostraka.model.machine import Machine
 from ostraka.model.requests import SnapshotMeta
 from ostraka.node.driver import Driver
@@ -24,6 +24,7 @@ from ostraka.transport.network import Channel
 if TYPE_CHECKING:
     from ostraka.storage.table.table import Table
 
+MOVE_BYTES_PER_SECOND: Final = 8 << 20  # Maximum speed at which an added replica pulls its state.
 MAX_LOG_FOR_PULL_BYTES = 256 << 20  # Maximum size of the entries kept for a member that pulls a snapshot.
 
 
@@ -103,7 +104,9 @@ class GroupSnapshots:
         table = self._host.store.table(prefix)  # Stores the rows exactly as they arrive.
         wanted = self._host, self._group.id, effect, table, self._fetched
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
-        self._pull.start()
+        # Only the first pull is slow. If the log has outrun it, the next one must be faster.
+        is_move = self._group.ids.since and not self._group.applied
+        self._pull.start(self._host.upkeep.chunk_bytes * SECOND // MOVE_BYTES_PER_SECOND if is_move else 0)
 
     def stop_pull(self) -> None:
         """Stop a running pull, without a report to the engine."""
@@ -128,7 +131,7 @@ class GroupSnapshots:
 
     def _installed(self, pull: SnapshotPull, use: Callable[[bytes], None]) -> None:
         """Switch to the table of an installed snapshot. Its descriptor is durable, so a restart uses it, too."""
-        if self._group.id not in self._host.drivers:
+        if not self._host.runs(self._group):
             return  # The group was deleted during the flush.
         assert pull.meta.index > self._group.applied, "an engine installs only what is ahead of it"
         self._host.store.drop(self.prefix)

@@ -61,6 +61,23 @@ def store_descriptor(descriptors: Table, group: GroupId, descriptor: Descriptor)
     descriptors.commit()
 
 
+def stored_since(descriptors: TableView, group: GroupId) -> int:
+    """The `PlacedReplica.since` of the replica to which the group's state belongs."""
+    return int(descriptors.get(_since_key(group)) or 0)
+
+
+def claim_state(store: Store, descriptors: Table, group: GroupId, since: int) -> None:
+    """Let the group's state belong to this replica. The state of another replica is deleted."""
+    if stored_since(descriptors, group) != since:
+        store.drop(group_prefix(group))
+        descriptors.put(_since_key(group), b"%d" % since)
+        descriptors.commit()
+
+
+def _since_key(group: GroupId) -> bytes:
+    return group.to_bytes(8, "big") + b"since"
+
+
 def members_stored(store: Store, group: GroupId, descriptor: Descriptor) -> Members | None:
     """The configuration in the group's durable state; None without a state."""
     applied = store.table(descriptor.prefix(group)).get(APPLIED)

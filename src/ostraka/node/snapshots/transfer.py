@@ -153,8 +153,11 @@ class SnapshotPull:
         self._answers = False  # True if the present source has answered.
         self._refused = False  # True if a source no longer holds this snapshot.
         self._timer: Timer | None = None
+        self._pause: Duration = 0
 
-    def start(self) -> None:
+    def start(self, pause: Duration = 0) -> None:
+        """Begin to pull. `pause`: the time between a piece and the request for the next one."""
+        self._pause = pause
         self._ask()
 
     def stop(self) -> None:
@@ -194,6 +197,9 @@ class SnapshotPull:
         self._after, self._attempts, self.complete = after, 0, complete
         if complete:
             self._end()
+        elif self._pause and self._timer is not None:
+            self._timer.cancel()
+            self._timer = self._clock.call_at(self._clock.now() + self._pause, lambda: self._unless_stalled(self._ask))
         else:
             self._unless_stalled(self._ask)
 

@@ -28,6 +28,7 @@ from ostraka.database.commands import (
     InitialMembers,
     ListKeyspaces,
     ListMembers,
+    ListPlacements,
     MemberInfo,
     MemberVersion,
     Publish,
@@ -126,9 +127,13 @@ def was_removed(host: Host, group: Group, node: NodeId) -> bool:
     view = membership_view(host, group)
     if view is None or (group.byzantine and node in group.status().members.everyone()):
         return False
-    if not all(is_outside(host, each, node) for each in host.groups.values() if each is not group):
+    placed = group.query(ListPlacements()).groups
+    if any(node in each.nodes for each in placed.values()):
         return False
-    if not all(each in host.groups for keyspace in group.query(ListKeyspaces()) for each in keyspace.groups):
+    following = [each for each in host.groups.values() if each is not group and each.id not in placed]
+    if not all(is_outside(host, each, node) for each in following):
+        return False
+    if not {*host.groups, *placed}.issuperset(each for known in group.query(ListKeyspaces()) for each in known.groups):
         return False  # This node does not know the members of these groups yet.
     place = view.addresses.get(node)
     if place is None:

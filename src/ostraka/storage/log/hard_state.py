@@ -5,7 +5,7 @@ has the promised terms and votes. The file changes only with a term or a vote. I
 is never torn.
 
 For a group that recovers its log (`consensus.raft.log_recovery`), the file also says what was damaged. It also has the
-generation of the log (`node.recovery.rollback`).
+generation of the log (`node.recovery.rollback`), and the tombstone of deleted replicas (`node.keyspaces.holdings`).
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ class _Content(msgspec.Struct, frozen=True, array_like=True):
     disk: int  # Id of the disk that the file belongs to; a copy on another disk is invalid.
     groups: dict[GroupId, Kept]
     generation: int = 0
+    tombstone: int = 0
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -55,6 +56,7 @@ class HardStates:
         self.dirty = False  # True if `groups` has unsaved changes.
         self.generation = 0  # Rises whenever the log has lost records. It is lost with this file.
         self.saved_generation = 0  # The durable generation.
+        self.tombstone = 0  # The version of the placements by which this node has last deleted a replica.
         self._saving = False
         self._under_way = 0  # The first log record that waits for the save in progress; 0: none.
         self._next = 0  # The first log record that waits for the next save; 0: none.
@@ -65,7 +67,7 @@ class HardStates:
         except Corruption as damage:
             self.damage = str(damage)
         else:
-            self._owner = content.disk
+            self._owner, self.tombstone = content.disk, content.tombstone
             self.groups.update(content.groups)
             self.generation = self.saved_generation = content.generation
 
@@ -74,7 +76,7 @@ class HardStates:
         if self._owner != identity.disk:
             self.damage = self.damage or f"{FILE} is that of disk {self._owner:016x}"
             self.groups.clear()
-            self._owner = identity.disk
+            self._owner, self.tombstone = identity.disk, 0
 
     def keep(self, group: GroupId, kept: Kept) -> None:
         """Change a group's hard state. It is durable after the next `save`."""
@@ -85,6 +87,10 @@ class HardStates:
     def keep_generation(self, generation: int) -> None:
         """Change the generation. It is durable after the next `save`."""
         self.generation, self.dirty = generation, True
+
+    def keep_tombstone(self, version: int) -> None:
+        """Change the tombstone. It is durable after the next `save`."""
+        self.tombstone, self.dirty = version, True
 
     def forget(self, group: GroupId) -> None:
         """Remove the hard state of a deleted group."""
@@ -147,7 +153,7 @@ class HardStates:
         self.saved_generation = self.generation
 
     def _encoded(self) -> bytes:
-        text = _HEAD + b"%d\n" % FORMAT + _encode(_Content(self._owner, self.groups, self.generation))
+        text = _HEAD + b"%d\n" % FORMAT + _encode(_Content(self._owner, self.groups, self.generation, self.tombstone))
         return text + b"%08x\n" % google_crc32c.value(text)
 
 

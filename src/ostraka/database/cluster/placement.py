@@ -1,0 +1,141 @@
+"""The rows that place the groups of keyspaces on nodes.
+
+A row `zp` and a group's id holds its `Placement`, and a row `zq` and a keyspace's number its `Replication`. The row
+`zp` holds the version of all placements, and the row `zq` the full nodes.
+
+Replies are stored and compared between members, so the text of an error must not change.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.database.cluster import nodes
+from ostraka.database.commands import (
+    BeginPlacement,
+    Code,
+    Done,
+    EndPlacement,
+    Failure,
+    Keyspace,
+    NodeState,
+    SetFullNodes,
+)
+from ostraka.database.digest import TrackedTable
+from ostraka.model.ids import GroupId, NodeId
+from ostraka.model.machine import Table, TableView
+from ostraka.model.placement import PlacedReplica, Placement, Placements, ReplicaState, Replication
+
+PLACEMENT_ROWS: Final = b"zp", b"zr"
+OUTDATED: Final = Failure(
+    Code.UNAVAILABLE, "ostraka: the nodes or their replicas have just changed: try again; nothing was done"
+)
+
+_GROUPS: Final = b"zp"
+_KEYSPACES: Final = b"zq"
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Placement).decode
+_decode_replication: Final = msgspec.msgpack.Decoder(Replication).decode
+_decode_nodes: Final = msgspec.msgpack.Decoder(tuple[NodeId, ...]).decode
+
+
+def known(table: TableView) -> Placements:
+    """All placements, in the order of ids."""
+    groups = {_number(key): _decode(row) for key, row in table.scan(_key(_GROUPS, 0), _KEYSPACES)}
+    rows = table.scan(_key(_KEYSPACES, 0), PLACEMENT_ROWS[1])
+    keyspaces = {_number(key): _decode_replication(row) for key, row in rows}
+    full = table.get(_KEYSPACES)
+    return Placements(_version(table), groups, keyspaces, _decode_nodes(full) if full else ())
+
+
+def replica_counts(placements: Placements) -> Counter[NodeId]:
+    """The number of placed replicas on each node."""
+    return Counter(node for each in placements.groups.values() for node in each.nodes)
+
+
+def are_active(table: Table, wanted: Sequence[NodeId]) -> bool:
+    """True if all these nodes may get new replicas."""
+    return {each.id for each in nodes.known(table) if each.state is NodeState.ACTIVE}.issuperset(wanted)
+
+
+def are_distinct(wanted: Sequence[NodeId]) -> bool:
+    """True if these nodes can be those of a group."""
+    return 0 < len(wanted) == len(set(wanted))
+
+
+def place(table: TrackedTable, group: GroupId, founders: Sequence[NodeId], replicas: Sequence[PlacedReplica]) -> None:
+    """Record the first placement of a group."""
+    _put(table, Placement(group, 0, tuple(sorted(founders)), tuple(replicas)))
+
+
+def set_replication(table: TrackedTable, keyspace: Keyspace, replication: Replication) -> None:
+    table.put(_key(_KEYSPACES, keyspace.number), _encode(replication))
+
+
+def forget(table: TrackedTable, keyspace: Keyspace) -> None:
+    """Delete the rows of a deleted keyspace."""
+    if table.get(_key(_KEYSPACES, keyspace.number)) is not None:
+        table.delete(_key(_KEYSPACES, keyspace.number))
+        for group in keyspace.groups:
+            table.delete(_key(_GROUPS, group))
+
+
+def begin(table: TrackedTable, command: BeginPlacement) -> Done | Failure:
+    """Give a group other nodes. This replaces a change in progress, and deletes no replica."""
+    present = _at_version(table, command.group, command.version)
+    if present is None or not are_distinct(command.nodes):
+        return OUTDATED
+    old = {each.node: each for each in present.replicas}
+    if not are_active(table.table, [node for node in command.nodes if node not in old]):
+        return OUTDATED
+    since = _version(table.table) + 1
+    replicas = [old.pop(node, PlacedReplica(node, since, ReplicaState.JOINING)) for node in command.nodes]
+    # The group may have removed a leaving replica already.
+    replicas = [replace(each, state=min(each.state, ReplicaState.JOINING)) for each in replicas]
+    replicas += [replace(each, state=ReplicaState.LEAVING) for each in old.values()]
+    changed = replace(present, replicas=tuple(replicas))
+    return _put(table, replace(changed, reason=command.reason if changed.is_changing else ""))
+
+
+def end(table: TrackedTable, command: EndPlacement) -> Done | Failure:
+    """Record that a group has completed its change. Now the nodes of the leaving replicas delete them."""
+    present = _at_version(table, command.group, command.version)
+    if present is None:
+        return OUTDATED
+    staying = [PlacedReplica(each.node, each.since) for each in present.replicas if each.node in present.target]
+    return _put(table, replace(present, replicas=tuple(staying), reason=""))
+
+
+def set_full_nodes(table: TrackedTable, command: SetFullNodes) -> Done:
+    table.put(_KEYSPACES, _encode(command.nodes))
+    return Done()
+
+
+def _at_version(table: TrackedTable, group: GroupId, version: int) -> Placement | None:
+    row = table.get(_key(_GROUPS, group))
+    found = None if row is None else _decode(row)
+    return found if found is not None and found.version == version else None
+
+
+def _put(table: TrackedTable, placement: Placement) -> Done:
+    version = _version(table.table) + 1
+    table.put(_GROUPS, b"%d" % version)
+    table.put(_key(_GROUPS, placement.group), _encode(replace(placement, version=version)))
+    return Done()
+
+
+def _version(table: TableView) -> int:
+    return int(table.get(_GROUPS) or 0)
+
+
+def _key(prefix: bytes, number: int) -> bytes:
+    return prefix + number.to_bytes(8, "big")
+
+
+def _number(key: bytes) -> int:
+    return int.from_bytes(key[2:], "big")

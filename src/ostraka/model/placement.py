@@ -1,0 +1,104 @@
+"""Placement: the nodes that have the replicas of a keyspace's groups.
+
+A node forgets the votes of a replica that it deletes. If it later gets a replica of the same group, no other replica
+may take the new one for the old one. So each replica has ids that are never used again, for its engine and for the log.
+(docs/decisions/0034-placement.md)
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+
+from ostraka.model.ids import GroupId, NodeId
+
+DEFAULT_REPLICAS: Final = 3
+MAX_REPLICAS: Final = 7
+MAX_GROUPS: Final = 64
+"""Maximum number of groups on a node, with the default one. Each group costs CPU and memory."""
+ADDED_LOGS: Final = 1 << 31
+"""The log ids of added replicas are above this number. All ids of groups are below it."""
+
+
+class ReplicaState(IntEnum):
+    """The state of a replica. Only the group itself knows if one that joins or leaves is a voter at the moment."""
+
+    VOTER = 0
+    JOINING = 1
+    LEAVING = 2
+
+
+class PlacedReplica(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A replica of a group."""
+
+    node: NodeId
+    since: int = 0  # The version of the placement that has added it. 0: it is one of the first replicas.
+    state: ReplicaState = ReplicaState.VOTER
+
+    @property
+    def id(self) -> NodeId:
+        return replica_id(self.node, self.since)
+
+
+class Placement(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """The replicas of a group, and the change that is in progress."""
+
+    group: GroupId
+    version: int  # `Placements.version` after the last change of this group.
+    founders: tuple[NodeId, ...]  # The voters with which the group began.
+    replicas: tuple[PlacedReplica, ...]  # The preferred leader is the first one.
+    reason: str = ""  # The reason for the change in progress.
+
+    @property
+    def leader(self) -> NodeId:
+        """The node of the preferred leader."""
+        return self.replicas[0].node
+
+    @property
+    def nodes(self) -> tuple[NodeId, ...]:
+        return tuple([each.node for each in self.replicas])
+
+    @property
+    def source(self) -> tuple[NodeId, ...]:
+        """The nodes before the change."""
+        return tuple([each.node for each in self.replicas if each.state is not ReplicaState.JOINING])
+
+    @property
+    def target(self) -> tuple[NodeId, ...]:
+        """The nodes after the change."""
+        return tuple([each.node for each in self.replicas if each.state is not ReplicaState.LEAVING])
+
+    @property
+    def is_changing(self) -> bool:
+        return any(each.state is not ReplicaState.VOTER for each in self.replicas)
+
+    def nodes_in(self, state: ReplicaState) -> tuple[NodeId, ...]:
+        return tuple([each.node for each in self.replicas if each.state is state])
+
+
+class Replication(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """The settings of a keyspace whose groups are placed."""
+
+    replicas: int
+    first_groups: int  # The number of groups with which the keyspace began. Later groups begin without ranges.
+
+
+class Placements(msgspec.Struct, frozen=True):
+    """All placements. A keyspace that is missing here has a replica of each group on every member."""
+
+    version: int = 0  # Counts the changes of all groups.
+    groups: dict[GroupId, Placement] = {}
+    keyspaces: dict[int, Replication] = {}  # By the number of the keyspace.
+    full_nodes: tuple[NodeId, ...] = ()  # The nodes without any room.
+
+
+def replica_id(node: NodeId, since: int) -> NodeId:
+    """A replica's id in its engine. The ids of nodes are random, so these collide hardly more often than they do."""
+    return node ^ (since << 32)
+
+
+def log_id(group: GroupId, since: int) -> GroupId:
+    """The id of a replica's records in the write-ahead log. A version belongs to the change of only one group."""
+    return ADDED_LOGS + since if since else group

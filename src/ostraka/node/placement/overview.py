@@ -1,0 +1,89 @@
+"""The planner's input: the catalog together with the nodes' reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import StrEnum
+
+import msgspec
+
+from ostraka.database.commands import Keyspace, Node, NodeState
+from ostraka.model.ids import Duration, GroupId, NodeId
+from ostraka.model.placement import Placement, Placements
+
+
+class Contact(StrEnum):
+    """The result of waiting for a node's reports."""
+
+    ALIVE = "alive"
+    SILENT = "silent"  # It may be restarting. It keeps its replicas, and gets no new ones.
+    DEAD = "dead"
+
+
+class NodeView(msgspec.Struct, frozen=True):
+    """A data node or a member that was not removed. `size`, `room`: see `wire.Usage`."""
+
+    node: Node
+    contact: Contact = Contact.ALIVE
+    silence: Duration = 0
+    size: int = 0
+    room: int = 1 << 60
+    is_learner: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.node.name or f"{self.node.id:x}"
+
+    @property
+    def takes_replicas(self) -> bool:
+        """True unless the operator keeps replicas away from this node."""
+        return self.node.state is NodeState.ACTIVE and not self.is_learner
+
+    def free_share(self, added: int = 0) -> float:
+        """The part of the node's capacity that is free after it has taken this many bytes."""
+        return (self.room - added) / max(self.size + self.room, 1)
+
+
+class GroupUsage(msgspec.Struct, frozen=True):
+    """The last report of a group's leader."""
+
+    leader: NodeId = 0
+    size: int = 0
+    entries_per_second: int = 0
+
+
+class Overview(msgspec.Struct, frozen=True):
+    """All nodes and groups, as one member sees them."""
+
+    nodes: dict[NodeId, NodeView]
+    keyspaces: tuple[Keyspace, ...]
+    placements: Placements
+    usage: dict[GroupId, GroupUsage] = {}
+
+    @property
+    def is_cut_off(self) -> bool:
+        """True if most nodes don't report. Then the fault is more likely here, or in the network."""
+        return 2 * len(self.alive(self.nodes)) < len(self.nodes)
+
+    def alive(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        return [each for each in nodes if each in self.nodes and self.nodes[each].contact is Contact.ALIVE]
+
+    def may_have_quorum(self, placement: Placement) -> bool:
+        """True if most replicas are alive, before or after the change. A removed member runs while groups need it."""
+        return any(
+            2 * len([each for each in nodes if each not in self.nodes] + self.alive(nodes)) > len(nodes)
+            for nodes in (placement.source, placement.target)
+        )
+
+    def possible_replicas(self, wanted: int) -> int:
+        """The number of replicas for which there are machines."""
+        return min(wanted, len({each.node.machine for each in self.nodes.values() if each.takes_replicas}))
+
+    def usage_of(self, group: GroupId) -> GroupUsage:
+        return self.usage.get(group) or GroupUsage()
+
+    def name(self, node: NodeId) -> str:
+        return self.nodes[node].name if node in self.nodes else f"{node:x}"
+
+    def names(self, nodes: Iterable[NodeId]) -> str:
+        return ", ".join(sorted(map(self.name, nodes)))

@@ -1,0 +1,143 @@
+"""A node's part in placement: it reports, changes the groups that it leads, and plans if it leads the default group."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from ostraka.database.commands import (
+    AddDataGroup,
+    BeginPlacement,
+    Command,
+    Done,
+    Keyspace,
+    ListNodes,
+    decode_reply,
+    encode,
+)
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import Duration, GroupId, NodeId
+from ostraka.model.placement import Placement, Placements, ReplicaState
+from ostraka.model.requests import Members, Request
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.placement.overview import Overview
+from ostraka.node.placement.planner import plan
+from ostraka.node.placement.reconfiguration import Reconfiguration
+from ostraka.node.placement.reports import Reports
+
+
+class Placer:
+    """Follows the newest placements that this node knows. It is idle without placed keyspaces and data nodes."""
+
+    def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
+        """`interval`: the time between two rounds."""
+        self.reports: Final = Reports(host, catalog, interval)
+        self.placements = Placements()
+        self.routes: dict[GroupId, tuple[NodeId, ...]] = {}  # The nodes to ask, the preferred leader first.
+        self._host: Final = host
+        self._catalog: Final = catalog
+        self._interval: Final = interval
+        self._reconfiguration: Final = Reconfiguration(host, catalog)
+        self._is_needed = self._is_running = False
+        self._proposed = 0  # The number of the planner's unanswered commands.
+        catalog.change_checks.append(self._member_change_refusal)
+
+    def follow(self, placements: Placements) -> None:
+        """Take a new state of the catalog. Call this also when a replica was opened."""
+        host, self.placements = self._host, placements
+        self.routes = {group: _route(each) for group, each in placements.groups.items()}
+        for group, placement in self._local_replicas():
+            for replica in placement.replicas:
+                group.ids.learn(replica.node, replica.since)
+                if replica.node != host.identity.member:
+                    host.links.need(replica.node)  # The configuration of a new replica does not name its leader.
+            # A former preferred leader with an older catalog has a lower priority.
+            group.set_priority(1 + placement.version if placement.leader == host.identity.member else 0)
+        self._reconfigure()
+        self._is_needed = bool(placements.groups) or not all(
+            each.is_member for each in self._catalog.query(ListNodes())
+        )
+        if self._is_needed and not self._is_running:
+            self._is_running = True
+            self.reports.forget()
+            host.clock.call_soon(partial(host.attempt, self._round))
+
+    def overview(self) -> Overview:
+        """All nodes and groups. Only a member knows the reports."""
+        if not self._is_running:
+            self.reports.forget()
+        return self.reports.overview()
+
+    def lacks_space(self, keyspace: Keyspace, alarmed: Sequence[NodeId]) -> bool:
+        """True if this keyspace must refuse puts. `alarmed`: the members with the alarm NOSPACE.
+
+        A group can lose a minority of full data nodes. But a member must not fail, as the default group needs it.
+        """
+        placements, members = self.placements, self._catalog.meta.members.everyone()
+        if keyspace.number not in placements.keyspaces or not set(members).issuperset(alarmed):
+            return bool(alarmed)
+        return any(
+            not set(alarmed).isdisjoint(each.nodes)
+            or 2 * len(set(placements.full_nodes).intersection(each.source)) >= len(each.source)
+            for each in [placements.groups[group] for group in keyspace.groups]
+        )
+
+    def _local_replicas(self) -> list[tuple[Group, Placement]]:
+        placed = self.placements.groups
+        return [(group, placed[group.id]) for group in self._host.groups.values() if group.id in placed]
+
+    def _round(self) -> None:
+        host, self._is_running = self._host, self._is_needed
+        if not self._is_needed:
+            return
+        host.clock.call_at(host.clock.now() + self._interval, partial(host.attempt, self._round))
+        self.reports.send()
+        self._reconfigure()
+        if self._catalog.role == "leader" and not self._proposed:
+            overview = self.overview()
+            for command in plan(overview):
+                self._proposed += 1
+                self._catalog.propose(Request(encode(command)), partial(self._answered, _event(overview, command)))
+
+    def _reconfigure(self) -> None:
+        for group, placement in self._local_replicas():
+            self._reconfiguration.attempt(group, placement)
+
+    def _answered(self, event: str, reply: bytes | None, error: OstrakaError | None) -> None:
+        self._proposed -= 1  # After a failure, the next round plans again.
+        if event and reply is not None and decode_reply(reply) == Done():
+            self._host.timeline.record("replica", event)
+
+    def _member_change_refusal(self, members: Members) -> str:
+        """The reason why these can't be the members now, or "". A removed member may be switched off at any time."""
+        staying = {*members.everyone(), *[each.id for each in self._catalog.query(ListNodes()) if not each.is_member]}
+        removed = set(self._catalog.meta.members.everyone()) - staying
+        for each in self.placements.groups.values():
+            for nodes in (each.source, each.target):
+                if not removed.isdisjoint(nodes) and 2 * len(staying.intersection(nodes)) < len(nodes):
+                    return (
+                        f"group {each.group} of a sharded keyspace would lose most of its replicas; nothing was done; "
+                        "try again in some seconds, or first move them with `ostraka node drain`"
+                    )
+        return ""
+
+
+def _route(placement: Placement) -> tuple[NodeId, ...]:
+    """The nodes that serve a group. One that joins or leaves is outside the group for a while, and gets no answers."""
+    voters = placement.nodes_in(ReplicaState.VOTER)
+    if 2 * len(voters) > len(placement.source):
+        return voters
+    return (*placement.source, *placement.nodes_in(ReplicaState.JOINING))
+
+
+def _event(overview: Overview, command: Command) -> str:
+    """A sentence for the operator about a command of the planner; "": it needs none."""
+    if isinstance(command, AddDataGroup):
+        name = next(each.name for each in overview.keyspaces if each.number == command.keyspace)
+        return f"the keyspace {name} gains its group number {command.groups + 1}, on {overview.names(command.nodes)}"
+    if isinstance(command, BeginPlacement) and command.reason:
+        before = overview.names(overview.placements.groups[command.group].target)
+        return f"group {command.group} moves from {before} to {overview.names(command.nodes)}: {command.reason}"
+    return ""

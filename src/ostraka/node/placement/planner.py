@@ -1,0 +1,341 @@
+"""The planner: a pure function from an overview of the cluster to the next changes of placements.
+
+Follows:  TiKV's placement driver, for the order of goals; Cidon et al., "Copysets" (ATC '13).
+Departs:  it counts replicas and leaders, and does not weigh them. `sharding.balancing` gives the groups of a keyspace
+          similar data and load. So even counts mean even nodes, and a changing load moves no replica.
+Evidence: tests/node/placement/test_planner.py.
+
+The goals, in this order: enough replicas on different machines; free disk; different zones; enough groups; even
+replicas; even leaders. No change harms an earlier goal. A change for an even count lowers a sum of squares: that of a
+keyspace's counts on the nodes, or else that of the nodes' totals. So all movement ends.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import permutations
+from typing import Final
+
+from ostraka.database.commands import AddDataGroup, BeginPlacement, Command, Keyspace, SetFullNodes
+from ostraka.model.ids import GroupId, NodeId
+from ostraka.model.placement import MAX_GROUPS, Placement, ReplicaState
+from ostraka.node.placement.overview import Contact, Overview
+
+MAX_TRANSFERS: Final = 2
+"""Maximum number of replicas that a node sends or receives at a time."""
+FULL_SHARE: Final = 0.1
+"""A node gives replicas away if less than this part of its capacity is free."""
+ROOMY_SHARE: Final = 0.2
+"""A node gets a replica for the sake of balance only if this part of its capacity stays free."""
+GROWTH_BYTES: Final = 1 << 20
+GROWTH_ENTRIES_PER_SECOND: Final = 20
+"""A keyspace gains groups only if one of its groups has this size, or this load."""
+GROWTH_GROUPS: Final = MAX_GROUPS // 2
+"""Keyspaces gain groups only on nodes with fewer groups. The others are left for new keyspaces and for repairs."""
+
+_NEW_KEYSPACE: Final = 0  # The number of a keyspace that is about to be created.
+
+
+def plan(overview: Overview) -> list[Command]:
+    """The commands to propose now."""
+    return [] if overview.is_cut_off else _Plan(overview).make()
+
+
+def first_nodes(overview: Overview, groups: int, replicas: int) -> list[tuple[NodeId, ...]]:
+    """The nodes for the groups of a new keyspace. There are fewer groups if the nodes have no room for all."""
+    planned, found = _Plan(overview), list[tuple[NodeId, ...]]()
+    while len(found) < groups and (nodes := planned.new_group(_NEW_KEYSPACE, replicas, MAX_GROUPS, planned.usable)):
+        if len(found) == 1 and planned.is_small(replicas):
+            planned.leaders.add(_NEW_KEYSPACE, nodes[:1], -1)
+            nodes = found[0]
+        found.append(nodes)
+    return found
+
+
+class _Counts:
+    """The number of replicas, or of leaders, on each node: for each keyspace, and in total."""
+
+    def __init__(self) -> None:
+        self.total: Final = Counter[NodeId]()
+        self._by_keyspace: Final = Counter[tuple[int, NodeId]]()
+
+    def add(self, keyspace: int, nodes: Iterable[NodeId], count: int) -> None:
+        for node in nodes:
+            self.total[node] += count
+            self._by_keyspace[keyspace, node] += count
+
+    def of(self, keyspace: int, node: NodeId) -> tuple[int, int]:
+        return self._by_keyspace[keyspace, node], self.total[node]
+
+    def is_uneven(self, keyspace: int, source: NodeId, target: NodeId) -> bool:
+        """True if the target would have less than the source has now, even after a move."""
+        own, total = self.of(keyspace, target)
+        return (own + 1, total + 1) < self.of(keyspace, source)
+
+
+class _Plan:
+    """One round of planning. Its counts are those after all changes, also those of this round."""
+
+    def __init__(self, overview: Overview) -> None:
+        self._overview: Final = overview
+        self._nodes: Final = overview.nodes
+        self.usable: Final = [node for node, view in overview.nodes.items() if view.takes_replicas]
+        self._targets: Final = overview.alive(self.usable)
+        self._commands: Final[list[Command]] = []
+        placements = overview.placements
+        self._keyspaces: Final = [each for each in overview.keyspaces if each.number in placements.keyspaces]
+        self._keyspace_of: Final = {group: each.number for each in self._keyspaces for group in each.groups}
+        self._wanted: Final = {number: each.replicas for number, each in placements.keyspaces.items()}
+        self._replicas: Final = _Counts()
+        self.leaders: Final = _Counts()
+        self._shared: Final = Counter[tuple[NodeId, ...]]()  # The number of groups that two nodes have in common.
+        self._transfers: Final = Counter[NodeId]()
+        self._incoming: Final = Counter[NodeId]()  # Bytes.
+        self._outgoing: Final = Counter[NodeId]()  # Bytes.
+        everywhere = sum(len(each.groups) for each in overview.keyspaces) - len(placements.groups)
+        # The groups on each node, with the default one and with leaving replicas.
+        self._held: Final = Counter({node: 1 + everywhere * view.node.is_member for node, view in self._nodes.items()})
+        self._movable: Final = {
+            each.group: each for each in placements.groups.values() if overview.may_have_quorum(each)
+        }
+        for each in placements.groups.values():
+            self._count(self._keyspace_of[each.group], each.target, 1)
+            self._held.update(each.nodes)
+        for each in self._movable.values():
+            self._count_transfers(each, each.nodes_in(ReplicaState.JOINING), each.nodes_in(ReplicaState.LEAVING))
+
+    def make(self) -> list[Command]:
+        overview = self._overview
+        full = tuple([node for node, view in self._nodes.items() if not view.room])
+        if full != overview.placements.full_nodes:
+            self._commands.append(SetFullNodes(full))
+        for each in [each for each in self._movable.values() if each.is_changing]:
+            self._cancel_if_stuck(each)
+        for each in sorted(self._idle(), key=lambda each: len(overview.alive(each.nodes))):
+            self._repair(each)
+        if any(view.contact is Contact.SILENT for view in self._nodes.values()):
+            return self._commands  # A restart must move nothing.
+        for each in self._idle():
+            self._spread_over_zones(each)
+        for keyspace in self._keyspaces:
+            self._grow(keyspace)
+        for keyspace in self._keyspaces:
+            self._even_out_replicas(keyspace)
+        if not self._commands and not any(each.is_changing for each in self._movable.values()):
+            self._even_out_leaders()
+        return self._commands
+
+    # Enough replicas, and free disk.
+
+    def _cancel_if_stuck(self, placement: Placement) -> None:
+        """Go back to the earlier replicas if the change waits for a node that does not answer."""
+        alive, target = self._overview.alive(placement.nodes), placement.target
+        kept = [each for each in target if each in alive or (each in placement.source and each in self._nodes)]
+        if len(kept) < len(target) or 2 * len(set(alive) & set(target)) <= len(target):
+            kept += [each for each in alive if each not in target]
+            if kept and tuple(kept) != target:
+                self._begin(placement, kept, "a node of the last change does not answer")
+
+    def _repair(self, placement: Placement) -> None:
+        """Remove, add or replace one replica, if their number is wrong, or a node can't keep its replica."""
+        nodes, wanted = placement.nodes, self._wanted[self._keyspace_of[placement.group]]
+        worst = max(nodes, key=lambda node: self._need_to_leave(placement, node))
+        others, flaw = [node for node in nodes if node != worst], self._flaw(worst)
+        if len(nodes) > wanted:
+            self._begin(placement, others, f"the keyspace has {wanted} replicas")
+        elif flaw and (targets := self._best_targets(placement, others, FULL_SHARE)):
+            self._move(placement, others, targets, f"{self._overview.name(worst)} {flaw}")
+        elif worst not in self._nodes and others:
+            self._begin(placement, others, f"{self._overview.name(worst)} {flaw}")
+        elif len(nodes) < wanted:
+            self._move(placement, nodes, self._best_targets(placement, nodes, FULL_SHARE), "a replica is missing")
+
+    def _flaw(self, node: NodeId) -> str:
+        """The reason why this node must give its replicas away, or ""."""
+        view = self._nodes.get(node)
+        if view is None:
+            return "was removed"
+        if view.contact is Contact.DEAD:
+            return "is dead"
+        if not view.takes_replicas:
+            return "drains"
+        return "is full" if view.free_share(-self._outgoing[node]) < FULL_SHARE else ""
+
+    def _need_to_leave(self, placement: Placement, node: NodeId) -> tuple[object, ...]:
+        is_gone, is_down = node not in self._nodes, not self._overview.alive([node])
+        count = self._replicas.of(self._keyspace_of[placement.group], node)
+        return is_gone, bool(self._flaw(node)), is_down, self._in_zone(node, placement.nodes), count
+
+    # Zones, groups, and even counts.
+
+    def _spread_over_zones(self, placement: Placement) -> None:
+        crowded = max(placement.nodes, key=lambda node: self._need_to_leave(placement, node))
+        others = [node for node in placement.nodes if node != crowded]
+        neighbours = self._in_zone(crowded, others)
+        if neighbours and any(self._in_zone(node, others) < neighbours for node in self._targets):
+            targets = self._best_targets(placement, others, ROOMY_SHARE)
+            better = [node for node in targets if self._in_zone(node, others) < neighbours]
+            self._move(placement, others, better, "two replicas are in one zone")
+
+    def _grow(self, keyspace: Keyspace) -> None:
+        """Add groups to a keyspace that is in use, until each node can lead one."""
+        wanted, usage = self._wanted[keyspace.number], map(self._overview.usage_of, keyspace.groups)
+        is_used = any(
+            each.size >= GROWTH_BYTES or each.entries_per_second >= GROWTH_ENTRIES_PER_SECOND for each in usage
+        )
+        if not is_used or self.is_small(wanted):
+            return
+        roomy = [node for node in self._targets if self._nodes[node].free_share() >= ROOMY_SHARE]
+        for groups in range(len(keyspace.groups), len(roomy)):
+            if not (nodes := self.new_group(keyspace.number, wanted, GROWTH_GROUPS, roomy)):
+                break
+            self._commands.append(AddDataGroup(keyspace.number, groups, nodes))
+
+    def _even_out_replicas(self, keyspace: Keyspace) -> None:
+        number, counts = keyspace.number, self._replicas
+        for source in sorted(self._targets, key=lambda node: counts.of(number, node), reverse=True):
+            emptier = [node for node in self._targets if counts.is_uneven(number, source, node)]
+            for placement in self._idle(keyspace.groups) if emptier else ():
+                if source in placement.nodes:
+                    others = [node for node in placement.nodes if node != source]
+                    neighbours = self._in_zone(source, others)
+                    allowed = [node for node in emptier if self._in_zone(node, others) <= neighbours]
+                    targets = self._best_targets(placement, others, ROOMY_SHARE, allowed)
+                    if self._move(placement, others, targets, f"{self._overview.name(source)} has more than its share"):
+                        break
+
+    def _even_out_leaders(self) -> None:
+        """Change preferred leaders. In a small cluster, the ledger and the next group share turns, syncs and frames."""
+        paired = [each for each in self._keyspaces if each.groups[1:] and self.is_small(self._wanted[each.number])]
+        for keyspace in paired:
+            ledger, second = (self._overview.placements.groups[each] for each in keyspace.groups[:2])
+            if self._movable.pop(ledger.group, None) and second.leader in ledger.nodes[1:]:
+                self._prefer(ledger, second.leader)
+                return
+            self.leaders.add(keyspace.number, [ledger.leader], -1)
+        for keyspace in self._keyspaces:
+            while self._pass_leadership(keyspace):
+                pass
+
+    def _pass_leadership(self, keyspace: Keyspace) -> bool:
+        """Let a busy node lead one group less, and an idle one a group more. False: that is not possible.
+
+        The two may have no group in common. Then each node on a path between them passes one group on.
+        """
+        led, number = defaultdict[NodeId, list[Placement]](list), keyspace.number
+        for placement in self._idle(keyspace.groups):
+            led[placement.leader].append(placement)
+        paths: dict[NodeId, list[tuple[Placement, NodeId]]] = {}  # A node that a busier one has reached is of no use.
+        for source in sorted(led, key=lambda node: self.leaders.of(number, node), reverse=True):
+            reached = [] if source in paths else [source]
+            paths.setdefault(source, [])
+            for node in reached:
+                if self.leaders.is_uneven(number, source, node):
+                    for placement, leader in paths[node]:
+                        self._prefer(placement, leader)
+                    return True
+                for placement in led[node]:
+                    for other in [each for each in placement.nodes if each not in paths and each in self._targets]:
+                        paths[other] = [*paths[node], (placement, other)]
+                        reached.append(other)
+        return False
+
+    # The choice of nodes.
+
+    def is_small(self, wanted: int) -> bool:
+        """True if a keyspace with this number of replicas has all its groups on every node."""
+        return len(self.usable) <= self._overview.possible_replicas(wanted)
+
+    def new_group(self, keyspace: int, wanted: int, max_groups: int, among: Sequence[NodeId]) -> tuple[NodeId, ...]:
+        """Choose and count the nodes of a new group; (): too few have room. Nodes with a flaw are the last choice."""
+        nodes: list[NodeId] = []
+        for _ in range(self._overview.possible_replicas(wanted)):
+            ranked = self._ranked(keyspace, nodes, [node for node in among if self._held[node] < max_groups])
+            if not ranked:
+                return ()
+            nodes.append(min(ranked, key=lambda node: (node not in self._targets, bool(self._flaw(node)))))
+        nodes.sort(key=lambda node: (node not in self._targets, self.leaders.of(keyspace, node)))
+        self._count(keyspace, nodes, 1)
+        self._held.update(nodes)
+        return tuple(nodes)
+
+    def _best_targets(
+        self, placement: Placement, others: Sequence[NodeId], free_share: float, among: Sequence[NodeId] | None = None
+    ) -> list[NodeId]:
+        """The nodes that are equally good for a replica beside these others. `free_share` must be left there."""
+        size, keyspace = self._overview.usage_of(placement.group).size, self._keyspace_of[placement.group]
+        fitting = [
+            node
+            for node in (self._targets if among is None else among)
+            if node not in placement.nodes
+            and self._held[node] < MAX_GROUPS
+            and self._nodes[node].free_share(self._incoming[node] + size) >= free_share
+        ]
+        ranked = self._ranked(keyspace, others, fitting)
+        ranks = [(self._in_zone(node, others), self._replicas.of(keyspace, node)[0]) for node in ranked]
+        return [node for node, rank in zip(ranked, ranks, strict=True) if rank == ranks[0]]
+
+    def _ranked(self, keyspace: int, others: Sequence[NodeId], among: Iterable[NodeId]) -> list[NodeId]:
+        """The nodes on other machines, the best first.
+
+        Among equal ones, those win that share the most groups with the others. With few distinct sets of nodes, the
+        loss of several nodes seldom hits the majority of a group.
+        """
+
+        def rank(node: NodeId) -> tuple[object, ...]:
+            shared = sum(self._shared[node, other] for other in others)
+            return self._in_zone(node, others), self._replicas.of(keyspace, node), -shared
+
+        machines = {self._nodes[node].node.machine for node in others if node in self._nodes}
+        return sorted([node for node in among if self._nodes[node].node.machine not in machines], key=rank)
+
+    def _in_zone(self, node: NodeId, others: Iterable[NodeId]) -> int:
+        """The number of the others that are in this node's zone."""
+        zones = [self._nodes[each].node.zone for each in others if each in self._nodes]
+        return zones.count(self._nodes[node].node.zone) if node in self._nodes else 0
+
+    # Commands.
+
+    def _idle(self, groups: Iterable[GroupId] | None = None) -> list[Placement]:
+        """The groups that can begin a change. Each has one at a time."""
+        found = [self._movable.get(each) for each in (self._movable if groups is None else groups)]
+        return [each for each in found if each is not None and not each.is_changing]
+
+    def _move(self, placement: Placement, kept: Sequence[NodeId], targets: Sequence[NodeId], reason: str) -> bool:
+        """Add a replica on the first target that is not busy, and remove those that are not kept. False: not now."""
+        free = [node for node in targets if self._transfers[node] < MAX_TRANSFERS]
+        if not free or self._transfers[self._sender(placement, kept)] >= MAX_TRANSFERS:
+            return False
+        self._count_transfers(placement, free[:1], [node for node in placement.nodes if node not in kept])
+        self._held[free[0]] += 1
+        self._begin(placement, [*kept, free[0]], reason)
+        return True
+
+    def _prefer(self, placement: Placement, leader: NodeId) -> None:
+        self._begin(placement, sorted(placement.nodes, key=lambda node: node != leader), "")
+
+    def _begin(self, placement: Placement, nodes: Sequence[NodeId], reason: str) -> None:
+        self._movable.pop(placement.group, None)
+        self._count(self._keyspace_of[placement.group], placement.target, -1)
+        self._count(self._keyspace_of[placement.group], nodes, 1)
+        self._commands.append(BeginPlacement(placement.group, placement.version, tuple(nodes), reason))
+
+    def _count(self, keyspace: int, nodes: Sequence[NodeId], count: int) -> None:
+        self._replicas.add(keyspace, nodes, count)
+        self.leaders.add(keyspace, nodes[:1], count)
+        for pair in permutations(nodes, 2):
+            self._shared[pair] += count
+
+    def _sender(self, placement: Placement, kept: Sequence[NodeId]) -> NodeId:
+        """The node that will probably lead the group during a change, and send its state."""
+        return (self._overview.alive([*kept, *placement.source]) or placement.nodes)[0]
+
+    def _count_transfers(self, placement: Placement, joining: Sequence[NodeId], leaving: Sequence[NodeId]) -> None:
+        size = self._overview.usage_of(placement.group).size
+        for node in joining:
+            sender = self._sender(placement, [each for each in placement.source if each not in leaving])
+            self._transfers.update((node, sender))
+            self._incoming[node] += size
+        for node in leaving:
+            self._outgoing[node] += size

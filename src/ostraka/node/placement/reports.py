@@ -1,0 +1,85 @@
+"""Reports: each node tells all members its size and its room. So a new leader can plan at once, without log entries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ostraka.database.commands import ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview
+from ostraka.transport import wire
+
+REPAIR_AFTER: Final[Duration] = 300 * SECOND
+"""The default time without a report after which a node's replicas are restored elsewhere."""
+MISSED_REPORTS: Final = 5
+"""The number of missed reports after which a node is silent."""
+
+_UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, 1 << 60, {})
+
+
+class Reports:
+    """Sends this node's reports, and keeps those of the others."""
+
+    def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
+        # The server sets these two.
+        self.repair_after = REPAIR_AFTER
+        self.space: Callable[[], tuple[int, int]] = lambda: (_UNKNOWN.size, _UNKNOWN.room)  # See `wire.Usage`.
+        self._host: Final = host
+        self._catalog: Final = catalog
+        self._interval: Final = interval
+        self._last: Final[dict[NodeId, tuple[Instant, wire.Usage]]] = {}
+        self._usage: Final[dict[GroupId, GroupUsage]] = {}
+        self._applied: dict[GroupId, Index] = {}  # Of the groups that this node led at its last report.
+        self._sent_at: Instant = 0
+        self._cut_off_at: Instant = host.clock.now()  # The waiting time for a repair begins no earlier.
+        host.links.on_usage = self._received
+
+    def send(self) -> None:
+        """Report to all members. Call this once in each interval."""
+        host, now = self._host, self._host.clock.now()
+        groups = [each for each in host.groups.values() if each.role == "leader" and each is not self._catalog]
+        led = {}
+        for group in groups:
+            entries = group.applied - self._applied.get(group.id, group.applied)
+            led[group.id] = group.live_size(), entries * SECOND // max(now - self._sent_at, self._interval)
+        self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
+        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led)
+        self._received(host.identity.member, usage)
+        for member in sorted(host.connected.intersection(self._catalog.meta.members.everyone())):
+            host.network.send(member, wire.encode(usage))
+
+    def forget(self) -> None:
+        """Forget all reports, since the nodes have sent none for a good reason."""
+        self._last.clear()
+        self._usage.clear()
+
+    def overview(self) -> Overview:
+        """The nodes and groups, as this member sees them now."""
+        query = self._catalog.query
+        nodes = {each.id: self._view(each) for each in query(ListNodes()) if each.state is not NodeState.REMOVED}
+        overview = Overview(nodes, query(ListKeyspaces()), query(ListPlacements()), dict(self._usage))
+        if overview.is_cut_off:
+            self._cut_off_at = self._host.clock.now()
+        return overview
+
+    def _view(self, node: Node) -> NodeView:
+        now = self._host.clock.now()
+        heard, usage = self._last.setdefault(node.id, (now, _UNKNOWN))
+        is_linked = node.id in self._host.connected or node.id == self._host.identity.member
+        if is_linked and now - heard < MISSED_REPORTS * self._interval:
+            contact = Contact.ALIVE
+        else:
+            contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT
+        is_learner = node.id in self._catalog.meta.members.learners
+        return NodeView(node, contact, now - heard, usage.size, usage.room, is_learner)
+
+    def _received(self, node: NodeId, usage: wire.Usage) -> None:
+        before = self._last.get(node, (0, _UNKNOWN))[1]
+        for group in before.led:
+            if self._usage[group].leader == node:
+                self._usage[group] = GroupUsage(size=self._usage[group].size)
+        self._usage.update({group: GroupUsage(node, *each) for group, each in usage.led.items()})
+        self._last[node] = self._host.clock.now(), usage

@@ -1,0 +1,208 @@
+"""The planner and the catalog's rows together. Changes end at once, and no replica exists."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+
+from ostraka.database import commands as c
+from ostraka.database.cluster import keyspaces, nodes, placement
+from ostraka.database.digest import TrackedTable
+from ostraka.model.placement import MAX_GROUPS, ReplicaState
+from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview
+from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, plan
+from ostraka.storage.table.memory_store import MemoryStore
+
+EXECUTE = {
+    c.BeginPlacement: placement.begin,
+    c.AddDataGroup: keyspaces.add_group,
+    c.SetFullNodes: placement.set_full_nodes,
+}
+
+
+class Catalog:
+    """Nodes with the ids 1, 2 and so on, one for each letter of `zones`. All groups have one size."""
+
+    def __init__(self, zones, size=1):
+        self.table = TrackedTable(MemoryStore(lambda done: done()).table(b"t"))
+        self.contact, self.capacity, self.zones, self.size = {}, {}, {}, size
+        self.join(zones)
+
+    def join(self, zones, machine=0):
+        for zone in zones:
+            node = len(self.zones) + 1
+            self.zones[node] = zone
+            nodes.add(self.table, c.AddNode(c.Node(node, f"n{node}", (), (), zone, machine or node)))
+
+    def create(self, groups, replicas=3, name="orders"):
+        chosen = tuple(first_nodes(self.overview(), groups, replicas))
+        assert keyspaces.create_placed(self.table, c.CreatePlacedKeyspace(name, (), replicas, chosen)).keyspace
+        return self
+
+    def set_state(self, node, state):
+        nodes.set_state(self.table, c.SetNodeState(node, state))
+
+    @property
+    def groups(self):
+        return list(placement.known(self.table.table).groups.values())
+
+    @property
+    def counts(self):
+        return placement.replica_counts(placement.known(self.table.table))
+
+    def overview(self):
+        views, counts, placements = {}, self.counts, placement.known(self.table.table)
+        for node in nodes.known(self.table.table):
+            if node.state is not c.NodeState.REMOVED:
+                size = counts[node.id] * self.size
+                room = max(self.capacity.get(node.id, 1 << 50) - size, 0)
+                views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, room)
+        usage = {group: GroupUsage(each.leader, self.size) for group, each in placements.groups.items()}
+        return Overview(views, keyspaces.known(self.table.table), placements, usage)
+
+    def plan(self):
+        commands = plan(self.overview())
+        for command in commands:
+            assert EXECUTE[type(command)](self.table, command) == c.Done()
+        return commands
+
+    def settle(self):
+        """Plan until nothing is left to do. Returns the number of copied replicas."""
+        copied = 0
+        for _ in range(100):
+            if not self.plan() and not any(each.is_changing for each in self.groups):
+                return copied
+            for each in [each for each in self.groups if each.is_changing]:
+                copied += len(each.nodes_in(ReplicaState.JOINING))
+                placement.end(self.table, c.EndPlacement(each.group, each.version))
+        raise AssertionError("the movement does not end")
+
+    def zone_counts(self):
+        return {len({self.zones[node] for node in each.nodes}) for each in self.groups}
+
+
+def test_new_keyspaces_are_even_in_different_zones_and_on_few_sets_of_nodes():
+    catalog = Catalog("aaaabbbbcccc").create(12).create(12, name="other")
+    assert catalog.zone_counts() == {3} and set(catalog.counts.values()) == {6}
+    assert len({frozenset(each.nodes) for each in catalog.groups}) == 4
+    assert not catalog.plan()
+
+
+def test_a_lost_node_is_replaced_by_the_one_that_shares_most_groups_with_the_others():
+    catalog = Catalog("aaaaaaa")
+    for name, chosen in (("a", (1, 2, 3)), ("b", (1, 2, 7)), ("c", (4, 5, 6))):
+        keyspaces.create_placed(catalog.table, c.CreatePlacedKeyspace(name, (), 3, (chosen,)))
+    catalog.contact[3] = Contact.DEAD
+    assert catalog.plan()[0].nodes == (1, 2, 7)
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+def test_new_nodes_get_their_share_of_groups_and_leaders(at_once):
+    catalog = Catalog("abc", GROWTH_BYTES).create(2)
+    assert not catalog.plan(), "more groups would not help three nodes"
+    for zones in ["abc" * 3] if at_once else "abc" * 3:
+        catalog.join(zones)
+        catalog.settle()
+    assert catalog.counts == dict.fromkeys(range(1, 13), 3) and catalog.zone_counts() == {3}
+    assert sorted(each.leader for each in catalog.groups) == [*range(1, 13)]
+
+
+def test_an_unused_keyspace_gains_no_groups():
+    assert not Catalog("abcabc").create(2).plan()
+
+
+def test_the_processes_of_one_machine_share_no_group():
+    catalog = Catalog("")
+    catalog.join("aaa", machine=1)
+    catalog.join("aaa", machine=4)
+    catalog.create(6).settle()
+    assert all(sorted(node > 3 for node in each.nodes) == [False, True] for each in catalog.groups)
+
+
+def test_a_silent_node_keeps_its_replicas_and_a_dead_one_loses_them():
+    catalog = Catalog("abcabc").create(6)
+    catalog.contact[1] = Contact.SILENT
+    assert not catalog.plan()
+    catalog.contact[1] = Contact.DEAD
+    assert catalog.settle() == 3 and not catalog.counts[1] and catalog.zone_counts() == {3}
+
+
+def test_nothing_moves_if_most_nodes_vanish():
+    catalog = Catalog("a" * 9).create(3)
+    catalog.contact = dict.fromkeys((3, 6, 7, 8, 9), Contact.DEAD)
+    assert not catalog.plan()
+
+
+def test_a_lost_zone_is_replaced_by_the_others_until_there_is_a_new_one():
+    catalog = Catalog("abc" * 3).create(9)
+    catalog.contact = dict.fromkeys((3, 6, 9), Contact.DEAD)
+    catalog.settle()
+    assert catalog.counts.total() == 27 and not catalog.counts.keys() & {3, 6, 9} and catalog.zone_counts() == {2}
+    catalog.join("ddd")
+    catalog.settle()
+    assert catalog.zone_counts() == {3} and set(catalog.counts.values()) == {3}
+
+
+def test_a_node_takes_part_in_few_transfers_and_a_group_in_one():
+    catalog = Catalog("abc").create(20)
+    catalog.join("a")
+    catalog.set_state(1, c.NodeState.DRAINING)
+    assert len(catalog.plan()) == MAX_TRANSFERS and not catalog.plan()
+    assert catalog.settle() == 20 and not catalog.counts[1]
+
+
+def test_a_move_to_a_silent_node_is_canceled():
+    catalog = Catalog("abc").create(1)
+    catalog.join("a")
+    catalog.set_state(1, c.NodeState.DRAINING)
+    catalog.plan()
+    [moving] = catalog.groups
+    catalog.contact[4] = Contact.SILENT
+    catalog.plan()
+    assert placement.end(catalog.table, c.EndPlacement(moving.group, moving.version)) == placement.OUTDATED
+    catalog.settle()
+    assert sorted(each.id for each in catalog.groups[0].replicas) == [1, 2, 3]
+
+
+def test_a_full_node_gives_replicas_away_and_gets_none_back_for_a_little_room():
+    catalog = Catalog("aaaa", size=100).create(8)
+    catalog.capacity[1] = 500
+    assert c.SetFullNodes((1,)) in catalog.plan()
+    catalog.settle()
+    assert catalog.counts[1] == 4 and not catalog.overview().placements.full_nodes
+    catalog.capacity[1] = 600
+    assert not catalog.plan()
+    catalog.capacity[1] = 1000
+    assert catalog.settle() == 2
+
+
+def test_the_limit_of_groups_applies_to_each_node():
+    catalog = Catalog("abcabc").create(1000)
+    assert len(catalog.groups) == 2 * (MAX_GROUPS - 1)
+    assert keyspaces.add_group(catalog.table, c.AddDataGroup(1, len(catalog.groups), (1, 2, 3))) == placement.OUTDATED
+    keyspaces.delete(catalog.table, c.DeleteKeyspace("orders"))
+    assert not catalog.groups and not catalog.overview().placements.keyspaces
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_all_movement_ends_with_all_replicas_after_any_changes(seed):
+    dice = Random(seed)
+    catalog = Catalog(dice.choices("abc", k=dice.randint(1, 8)), dice.choice((1, GROWTH_BYTES)))
+    for name in "xyz":
+        catalog.create(dice.randint(1, 6), dice.choice((1, 3, 3, 5)), name)
+        catalog.settle()
+        catalog.join(dice.choices("abcd", k=dice.randint(1, 3)))
+        catalog.plan()
+        catalog.set_state(dice.choice([*catalog.zones]), c.NodeState.DRAINING)
+        keyspaces.set_replicas(catalog.table, c.SetReplicas("x", dice.randint(1, 5), ()))
+    catalog.join("abcd")
+    catalog.settle()
+    overview = catalog.overview()
+    active = {node for node, view in overview.nodes.items() if view.takes_replicas}
+    for keyspace in overview.keyspaces:
+        wanted = overview.placements.keyspaces[keyspace.number].replicas
+        groups = [overview.placements.groups[each].nodes for each in keyspace.groups]
+        assert all(len(each) == wanted and active.issuperset(each) for each in groups)
+        assert {len({catalog.zones[node] for node in each}) for each in groups} == {min(wanted, 4)}
+        counts = Counter(node for each in groups for node in each)
+        assert all(counts[a] <= counts[b] + 1 for a in active for b in active if catalog.zones[a] == catalog.zones[b])

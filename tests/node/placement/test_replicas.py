@@ -1,0 +1,217 @@
+"""The life of placed replicas on five members: they are added, removed, and added again."""
+
+import pytest
+
+from ostraka.consensus.multipaxos import MULTIPAXOS
+from ostraka.consensus.raft import RAFT
+from ostraka.database import commands as c
+from ostraka.errors import MembersChanged
+from ostraka.model.engine import Settings
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
+from ostraka.model.requests import Members
+from ostraka.node.placement import placer
+from ostraka.node.snapshots import group_snapshots
+from ostraka.node.snapshots.state_location import group_prefix
+from ostraka.server.tasks.member_lifecycle import was_removed
+from ostraka.transport import wire
+from tests.node.small_cluster import Cluster, Network
+from tests.node.test_keyspaces import change_default_group
+
+GROUP = 2
+EVERYONE = (1, 2, 3, 4, 5)
+
+
+class Five(Cluster):
+    def __init__(self, consensus=RAFT, settings=None, **upkeep):
+        super().__init__(consensus, settings or Settings(heartbeat=SECOND // 3), **upkeep)
+        for number in (4, 5):
+            self.start(number, voters=() if consensus is RAFT else (1, 2, 3))
+        change_default_group(self, Members(EVERYONE))
+
+    @property
+    def planner(self):
+        return self.until(lambda: self.leader(DEFAULT_GROUP))
+
+    @property
+    def placement(self):
+        return self.planner.default.query(c.ListPlacements()).groups[GROUP]
+
+    def place(self, *nodes):
+        self.do(c.CreatePlacedKeyspace("orders", (), len(nodes), (nodes,)))
+        self.settle()
+        self.put(nodes[0], b"k", b"1")
+        return self
+
+    def begin(self, *nodes):
+        assert self.do(c.BeginPlacement(GROUP, self.placement.version, nodes, "a test")) == c.Done()
+
+    def move(self, *nodes):
+        self.begin(*nodes)
+        self.settle()
+
+    def holders(self):
+        return {number for number, node in self.nodes.items() if GROUP in node.host.groups}
+
+    def settle(self):
+        self.until(lambda: not self.placement.is_changing and self.holders() == {*self.placement.nodes})
+        self.until(lambda: self.leader(GROUP) is self.nodes[self.placement.leader])
+
+    def revive(self, node):
+        return self.start(node.number, node.disk.files, node.store)
+
+
+@pytest.fixture
+def by_hand(monkeypatch):
+    monkeypatch.setattr(placer, "plan", lambda overview: [])
+
+
+@pytest.fixture(params=[RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+def cluster(request):
+    return Five(request.param)
+
+
+def test_a_group_moves_away_and_back_and_survives_restarts(cluster, by_hand):
+    cluster.place(1, 2, 3).move(4, 5, 3)
+    assert not cluster.nodes[1].store.live_size(group_prefix(GROUP))
+    assert GROUP not in cluster.nodes[1].host.log.log_ids()
+    cluster.put(4, b"k", b"2")
+    cluster.move(1)
+    for number in EVERYONE:
+        cluster.restart(number)
+    cluster.settle()
+    assert cluster.get(1, b"k") == b"2"
+
+
+def test_a_replica_that_comes_back_gives_no_vote_to_a_stale_one(cluster, by_hand, monkeypatch):
+    """For node 1, the voters are still 1, 2 and 3. The new replica on node 2 is empty, and would elect anybody."""
+    stale = cluster.place(3, 1, 2).kill(1)
+    cluster.move(3, 4, 5)
+    send, asked = Network.send, []
+
+    def send_few(network, to, frame, *channel):
+        pair, is_of_group = {network.node, to}, wire.decode_frame(frame).group == GROUP
+        if is_of_group and pair == {1, 2}:
+            asked.append(network.node)
+        elif 1 in pair or (is_of_group and 2 in pair):
+            return
+        send(network, to, frame, *channel)
+
+    monkeypatch.setattr(Network, "send", send_few)
+    cluster.begin(3, 4, 2)
+    cluster.until(lambda: 2 in cluster.holders())
+    replica = cluster.revive(stale).host.groups[GROUP]
+    cluster.wait(5)
+    assert set(asked) == {1} and replica.role != "leader"
+    monkeypatch.setattr(Network, "send", send)
+    cluster.settle()
+    assert cluster.holders() == {2, 3, 4}, "node 1 learns from the catalog that its replica is removed"
+
+
+def test_a_node_that_has_missed_its_removal_begins_the_next_replica_from_nothing(cluster, by_hand):
+    absent = cluster.place(3, 1, 2).kill(1)
+    cluster.move(3, 2, 4)
+    cluster.begin(1, 2, 3)
+    node = cluster.revive(absent)
+    cluster.settle()
+    assert node.host.groups[GROUP].ids.since and GROUP not in node.host.log.log_ids()
+    assert cluster.get(1, b"k") == b"1"
+
+
+def test_a_node_that_lost_its_table_does_not_open_a_deleted_replica(by_hand):
+    cluster = Five().place(3, 1, 2)
+    cluster.restart(1)
+    old_table = cluster.nodes[1].store.copy()  # A replay of the default group's log goes through this state.
+    cluster.move(3, 2, 4)
+    cluster.wait(1)
+    node = cluster.start(1, cluster.kill(1).disk.files, old_table)
+    assert GROUP not in node.host.groups
+    cluster.until(lambda: node.keyspaces.get("orders"))
+    assert GROUP not in node.host.groups and not node.store.live_size(group_prefix(GROUP))
+
+
+def test_a_replica_leaves_only_after_the_new_one_has_caught_up(cluster, by_hand):
+    cluster.place(1, 2, 3).kill(4)
+    cluster.begin(1, 2, 4)
+    cluster.wait(4)
+    assert cluster.leader(GROUP).host.groups[GROUP].status().members == Members((1, 2, 3), (4,))
+    assert cluster.holders() == {1, 2, 3}
+    cluster.move(1, 2, 3)
+    assert cluster.leader(GROUP).host.groups[GROUP].status().members == Members((1, 2, 3))
+
+
+def test_a_leader_that_is_cut_off_from_the_catalog_changes_nothing(by_hand, monkeypatch):
+    cluster = Five().place(1, 2, 3)
+    monkeypatch.setattr(cluster.nodes[1].default, "read_index", lambda ready: ready(MembersChanged("no leader")))
+    cluster.begin(1, 2, 4)
+    cluster.wait(3)
+    assert cluster.nodes[1].host.groups[GROUP].status().members == Members((1, 2, 3))
+
+
+def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch):
+    monkeypatch.setattr(group_snapshots, "MOVE_BYTES_PER_SECOND", 4000)
+    cluster = Five(settings=Settings(tail=1, compact_every=1), chunk_bytes=1000, flush_bytes=1, segment_size=2000)
+    cluster.place(1, 2, 3)
+    for number in range(20):
+        cluster.put(1, b"%d" % number, bytes(1000))
+    cluster.wait(2)
+    began = cluster.loop.time
+    cluster.move(1, 2, 4)
+    assert cluster.loop.time - began > 5 * SECOND
+    log_id = cluster.nodes[4].host.groups[GROUP].log_id
+    for _ in range(20):
+        cluster.do(c.Put(b"k", bytes(1000)))
+    cluster.wait(3)
+    assert not cluster.nodes[3].host.log.wal.holders(3) and log_id not in cluster.nodes[4].host.log.wal.holders(3)
+
+
+def test_a_restart_moves_nothing_but_a_dead_node_is_replaced():
+    cluster = Five().place(1, 2, 3)
+    for node in cluster.nodes.values():
+        node.keyspaces.placer.reports.repair_after = 12 * SECOND
+    before = cluster.placement
+    cluster.kill(3)
+    cluster.wait(10)
+    assert cluster.placement == before
+    cluster.until(lambda: 3 not in cluster.placement.nodes)
+    assert len(cluster.holders()) == 3
+
+
+def test_a_keyspace_has_a_replica_on_every_member_until_it_gets_a_number(cluster):
+    cluster.create(data_groups=1)
+    cluster.put(1, b"k", b"1")
+    assert cluster.holders() == {*EVERYONE}
+    for replicas in (1, 3):
+        assert cluster.do(c.SetReplicas("orders", replicas, EVERYONE)) == c.Done()
+        cluster.until(lambda wanted=replicas: len(cluster.placement.nodes) == wanted)
+        cluster.settle()
+        assert cluster.get(cluster.placement.leader, b"k") == b"1"
+
+
+def test_a_removed_member_is_replaced_at_once(cluster):
+    cluster.place(1, 2, 3)
+    change_default_group(cluster, Members((2, 3, 4, 5)))
+    assert not was_removed(cluster.nodes[5].host, cluster.nodes[5].default, 1)
+    cluster.until(lambda: was_removed(cluster.nodes[5].host, cluster.nodes[5].default, 1))
+    cluster.kill(1)
+    cluster.settle()
+    assert len(cluster.holders()) == 3
+
+
+def test_the_member_with_the_only_replica_must_be_drained_first():
+    cluster, answers = Five().place(4), []
+    cluster.planner.default.change_members(Members((1, 2, 3, 5)), answers.append)
+    assert "ostraka node drain" in str(cluster.until(lambda: answers)[0])
+    cluster.do(c.SetNodeState(4, c.NodeState.DRAINING))
+    cluster.until(lambda: 4 not in cluster.holders())
+    change_default_group(cluster, Members((1, 2, 3, 5)))
+    cluster.settle()
+    assert cluster.get(cluster.placement.leader, b"k") == b"1"
+
+
+def test_full_nodes_stop_only_keyspaces_that_depend_on_them(by_hand):
+    cluster = Five().place(1, 2, 3)
+    keyspaces = cluster.planner.keyspaces
+    for full, alarmed, refuses in (((1, 4, 5), (), False), ((1, 2), (), True), ((), (4,), False), ((), (1,), True)):
+        cluster.do(c.SetFullNodes(full))
+        cluster.wait(0.01)
+        assert keyspaces.placer.lacks_space(keyspaces.known()[0], alarmed) == refuses

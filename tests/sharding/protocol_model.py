@@ -19,6 +19,7 @@ Each state must allow to remove every lock without its coordinator. After that, 
 - Strict serializability: in some order that respects real time, each transaction reads what the last writer before it
   wrote. This includes a last reader of all keys.
 - No request was executed twice.
+- No key has a lease that was removed.
 A client learns of its commit in the step that decides it, and begins in the step that takes its start timestamp. Other
 moments would only allow more orders.
 """
@@ -58,6 +59,9 @@ class Txn(NamedTuple):
     reads: tuple[str, ...] = ()  # Each item is a key or a range, such as "bc".
     writes: str = ""
     retries: int | None = None  # This transaction repeats the request of the given one, which got no answer.
+    batched: bool = False  # It is a part of the world's only batch.
+    leased: bool = False  # It attaches the keys that it writes to the world's only lease.
+    ends: bool = False  # It removes the lease. It can begin only if its writes are exactly the lease's keys.
 
 
 class World(NamedTuple):
@@ -99,6 +103,7 @@ class State(NamedTuple):
     groups: tuple[Group, ...]
     replicas: tuple[Group, ...]  # A replica of each group, which may lag behind.
     clients: tuple[Client, ...]
+    ending: bool = False  # The ledger has recorded that the lease ends.
 
 
 def first(world: World) -> State:
@@ -181,6 +186,8 @@ def steps(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
     for t, txn in enumerate(world.txns):
         stage = s.clients[t].stage
         if stage == IDLE:
+            if txn.ends and not (s.ending and leased_keys(world, s, broken) == places(txn.writes)):
+                continue
             if txn.retries is None or s.clients[txn.retries].stage != IDLE:
                 yield from begin(world, s, t, txn, broken)
         elif stage == READING:
@@ -189,9 +196,12 @@ def steps(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
             yield from quick(world, s, t, txn, broken)
         elif stage != ENDED:
             yield from prepare(world, s, t, txn, broken)
-            yield from decide(world, s, t, txn, broken)
-            if world.joined and txn.kind == "rw":
-                yield from prepare_and_decide(world, s, t, txn, broken)
+            for label, after in decisions(world, s, t, txn, broken):
+                if after.outcome[t] <= 0 or not txn.batched:
+                    yield label, after
+    yield from decide_batch(world, s, broken)
+    if not s.ending and any(txn.ends for txn in world.txns):
+        yield "the lease begins to end", s._replace(ending=True)
     for g, group in enumerate(s.groups):
         for t, row in enumerate(group.rows):
             if row == PREPARED and told(s, t):
@@ -204,6 +214,58 @@ def steps(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
         yield from move(world, s, broken)
     if world.deposes and s.groups[1].term == 0:
         yield "group 1 has another leader", in_group(s, 1, latches=0, term=1)
+
+
+def decisions(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tuple[str, State]]:
+    """The outcomes that the ledger may record for a transaction now."""
+    found = list(decide(world, s, t, txn, broken))
+    if world.joined and txn.kind == "rw":
+        found += prepare_and_decide(world, s, t, txn, broken)
+    is_refused = txn.leased and s.ending and broken != "a lease that is ending gets keys"
+    return ((label, after) for label, after in found if after.outcome[t] <= 0 or not is_refused)
+
+
+def decide_batch(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
+    """One entry gives each part of the batch the next timestamp. It skips the parts that a group has not prepared.
+
+    The parts are prepared, aborted and resolved one by one here, which only allows more runs.
+    """
+    parts = [t for t, txn in enumerate(world.txns) if txn.batched]
+    if not parts or any(s.clients[t].stage not in (PREPARING, REROUTED) or s.outcome[t] for t in parts):
+        return
+    for t in parts[::-1] if broken == "the parts of a batch commit in any order" else parts:
+        txn, c = world.txns[t], s.clients[t]
+        if c.yes and broken == "a batch commits a part that one group has refused":
+            s = changed(s, t, yes=asked(txn, c.stage))
+        skipped = changed(s, t, yes=0)._replace(clock=s.clock + 1, outcome=put(s.outcome, t, ABORTED))
+        s = next((after for _, after in decisions(world, s, t, txn, broken) if after.outcome[t] > 0), skipped)
+    yield f"the batch is decided: {s.outcome}", s
+
+
+def blocks(world: World, u: int, held: tuple, t: int, wanted: tuple, broken: str) -> bool:
+    """True if the locks of T`u` conflict with those that T`t` wants. Both are the keys read, and the keys written."""
+    if not (world.txns[u].batched and world.txns[t].batched):
+        return bool(wanted[1] & (held[0] | held[1]) or wanted[0] & held[1])
+    earlier, later = (held, wanted) if u < t else (wanted, held)
+    return bool(earlier[1] & (later[0] | later[1])) and broken != "a part may use what an earlier part writes"
+
+
+def leased_keys(world: World, s: State, broken: str) -> tuple[int, ...]:
+    """The keys whose last committed write has the lease."""
+    last = last_writers(world, s, with_intents=broken != "the keys of a lease are listed without waiting for locks")
+    return tuple(k for k, writer in enumerate(last) if writer and world.txns[writer - 1].leased)
+
+
+def last_writers(world: World, s: State, with_intents: bool = True) -> list[int]:
+    """The last committed writer of each key."""
+    homes = [1 - home if k == MOVED and s.move == ADOPTED else home for k, home in enumerate(HOME)]
+    last = [s.groups[home].keys[k][-1][1] for k, home in enumerate(homes)]
+    for t, txn in enumerate(world.txns if with_intents else ()):
+        for g, group in enumerate(s.groups):
+            if group.rows[t] == PREPARED and told(s, t) > 0:
+                for k in part(txn, s.clients[t].stage, g)[1]:
+                    last[k] = t + 1 if homes[k] == g else last[k]
+    return last
 
 
 def begin(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tuple[str, State]]:
@@ -300,7 +362,8 @@ def prepare(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[t
             continue
         if latched(world, group, keys) and broken != "a latch stops no prepare":
             continue
-        if any(writes & (r | w) or reads & w for u, r, w in holders(world, s, group, g, broken) if u != t):
+        held = holders(world, s, group, g, broken)
+        if any(blocks(world, u, (r, w), t, (reads, writes), broken) for u, r, w in held if u != t):
             continue
         got, yes = c.got, c.yes if s.outcome[t] else c.yes | 1 << g  # After the decision, the answer does not matter.
         if txn.kind == "direct" and yes != c.yes:
@@ -438,17 +501,14 @@ def move(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
 
 def verdict(world: World, s: State) -> str:
     """The violated rule after all coordinators have stopped and all locks were recovered; "": none."""
-    homes = [1 - home if k == MOVED and s.move == ADOPTED else home for k, home in enumerate(HOME)]
-    last = [s.groups[home].keys[k][-1][1] for k, home in enumerate(homes)]
+    last = last_writers(world, s)
     history = []
     for t, (txn, c) in enumerate(zip(world.txns, s.clients, strict=False)):
         committed = s.outcome[t] > 0
         if committed and txn.retries is not None and s.outcome[txn.retries] > 0:
             return f"T{txn.retries} and T{t} are one request, and both were executed"
-        for g, group in enumerate(s.groups):
-            if group.rows[t] == PREPARED and told(s, t) > 0:
-                for k in part(txn, c.stage, g)[1]:
-                    last[k] = t + 1 if homes[k] == g else last[k]
+        if committed and txn.ends and leased_keys(world, s, ""):
+            return f"T{t} has removed the lease, and a key still has it"
         if committed or c.stage == ENDED or (txn.kind == "rw" and c.stage > READING):
             reads = tuple([(k, c.got[k]) for k in wants(txn)])
             history.append((t, reads, places(txn.writes) if committed else (), c.before))
@@ -510,7 +570,13 @@ def way_to(world: World, goal: State, came_from: dict, broken: str) -> list[str]
 SKEW = (Txn("rw", ("a", "b"), "a"), Txn("rw", ("a", "b"), "b"), Txn("ro", ("a", "b")))
 BLIND = (Txn("rw", (), "ab"), Txn("rw", ("b",), "ab"), Txn("stale", ("a", "b")))
 MIXED = (Txn("rw", ("b",), "ab"), Txn("direct", ("b",), "b"), Txn("ro", ("a", "b")))
+BATCH = (Txn("rw", ("b",), "ac", batched=True), Txn("rw", (), "b", batched=True), Txn("stale", ("a", "bc")))
+RIVALS = (Txn("rw", ("b",), "c", batched=True), Txn("rw", ("c",), "b", batched=True), Txn("direct", ("b",), "b"))
+LEASE = (Txn("rw", (), "b", leased=True), Txn("rw", (), "b"), Txn("rw", ends=True), Txn("rw", ("b",), "b", ends=True))
 WORLDS = {
+    "batch": World(BATCH, moves=True),
+    "rivals": World(RIVALS, cleans=True),
+    "lease": World(LEASE, moves=True),
     "skew": World(SKEW),
     "ring": World((Txn("rw", ("a",), "b"), Txn("rw", ("b",), "c"), Txn("rw", ("c",), "a"))),
     "phantom": World((Txn("rw", ("bc",), "a"), Txn("rw", ("a",), "c"), Txn("ro", ("a", "bc")))),
@@ -561,6 +627,11 @@ MUTANTS = (  # Broken rules, each with the first world that shows an error.
     ("a latch stops no read", "quick"),
     ("a latch stops no prepare", "quick"),
     ("a latch outlives its leader", "quick"),
+    ("the parts of a batch commit in any order", "batch"),
+    ("a batch commits a part that one group has refused", "batch"),
+    ("a part may use what an earlier part writes", "rivals"),
+    ("a lease that is ending gets keys", "lease"),
+    ("the keys of a lease are listed without waiting for locks", "lease"),
     ("the ledger does not wait for the other groups", "skew+"),
     ("the ledger ignores locks on its own keys", "own+"),
     ("the ledger does not validate its own keys", "skew+"),

@@ -11,6 +11,7 @@ from ostraka.sharding.commands import (
     ABORTED,
     Abort,
     AbortRequest,
+    AddGroup,
     BeginMove,
     Busy,
     Changed,
@@ -240,3 +241,12 @@ def test_a_ledger_with_keys_checks_them_like_every_data_group():
     assert group.clock() == 2 and group.outcome(txn(1, 3)) is None and group.read(ReadRequest(b"request", 1)) is None
     group.do(Abort(txn(1, 3)))
     assert group.do(PrepareAndDecide(prepare(txn(1, 3), writes="c"), Decide(txn(1, 3), ()))) == Outcome(ABORTED)
+
+
+def test_a_new_group_can_get_ranges_and_never_lowers_the_floor():
+    ledger = LocalGroup(make_ledger)
+    ledger.submit(Floored(2, 5), Floored(3, 5))
+    assert ledger.do(AddGroup(4, 4)) == Forgotten()
+    ledger.submit(AddGroup(4, 5), Floored(2, 9), Floored(3, 9))
+    ledger.machine.load(ledger.table)
+    assert ledger.read(ReadClock()).forgotten == 5 and ledger.do(BeginMove(b"m", 1, 4)).epoch == 2

@@ -9,7 +9,7 @@ import os
 from collections import Counter
 
 from .clients import Clients, check_order
-from .workloads import Bank, HotKey, ListAppend, LongFork, Phantoms, Registers, Together, Workload, WriteSkew
+from .workloads import Bank, HotKey, ListAppend, LongFork, Phantoms, Registers, Scattered, Together, Workload, WriteSkew
 from .worlds import Faults, World
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 20
@@ -23,12 +23,12 @@ FORGETFUL = Faults(
 """Time often jumps by more than a minute, so the groups forget transactions whose messages are still under way."""
 
 
-def run(workload: type[Workload], seed: int, faults: Faults | None = None) -> World:
-    """Run a workload in a world, and check everything."""
+def run(workload: type[Workload], seed: int, faults: Faults | None = None, crowd: int = 0) -> World:
+    """Run a workload in a world, and check everything. `crowd`: additional clients, with one operation each."""
     world = World(seed, workload.splits, faults=faults)
     try:
         load = workload(world.dice)
-        clients = Clients(world, load.choose, clients=world.dice.randint(2, 5), operations=world.dice.randint(5, 25))
+        clients = Clients(world, load.choose, crowd + world.dice.randint(2, 5), crowd + world.dice.randint(5, 25))
         world.finish()
         check_order(world, clients.operations)
         load.judge(clients, world.state_at(world.clock()))
@@ -83,3 +83,8 @@ def test_a_contended_key():
 
 def test_old_transactions_are_forgotten():
     explore(Registers, faults=FORGETFUL)
+
+
+def test_batches_of_many_clients():
+    counts = sum((run(Scattered, seed, crowd=30).counts for seed in range(SEEDS // 2)), Counter())
+    assert counts["DecideBatch"] > 2 * SEEDS, counts

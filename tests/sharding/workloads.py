@@ -238,3 +238,19 @@ class HotKey(Workload):
 
 
 WORKLOADS = (Together, ListAppend, Registers, Bank, LongFork, WriteSkew, Phantoms, HotKey)
+
+
+class Scattered(Workload):
+    """Small transactions on many keys, so that they form batches. `check_order` judges them."""
+
+    def choose(self):
+        read, *written = [b"%c%d" % (self.dice.choice(b"abc"), self.dice.randrange(8)) for _ in range(3)]
+        if self.dice.random() < 0.4:
+            return "put", read, Put(read, b"%d" % self.dice.getrandbits(60))
+
+        def copy(transaction):
+            value = yield from transaction.get(read)
+            for key in written:
+                transaction.put(key, value)
+
+        return "copy", (read, written), copy

@@ -279,6 +279,13 @@ def _is_true(table: Table, compare: Compare, cost: Cost) -> bool:
     return not is_empty or (compare.target != _VALUE and _is_true_of(compare, _MISSING_KEY))
 
 
+def holds(compare: Compare, pair: KeyValue | None) -> bool:
+    """The result of a comparison of one key. None: the key does not exist. An invalid comparison is false."""
+    if not (0 <= compare.target < _TARGETS and 0 <= compare.relation < _RESULTS):
+        return False
+    return (pair is not None or compare.target != _VALUE) and _is_true_of(compare, pair or _MISSING_KEY)
+
+
 def _is_true_of(compare: Compare, pair: KeyValue) -> bool:
     target = compare.target
     given = compare.value if target == _VALUE else compare.number

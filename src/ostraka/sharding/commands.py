@@ -19,6 +19,7 @@ import msgspec
 
 from ostraka.database.commands import (
     Command,
+    Compare,
     DeleteRange,
     Failure,
     KeyValue,
@@ -79,6 +80,20 @@ class Write(NamedTuple):
     sub: Sub  # The number of this change among all changes of the transaction, in all groups.
 
 
+MAX_PART_KEYS: Final = 16
+"""Maximum number of keys that a transaction of a batch writes."""
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The share of one group in one transaction of a batch: see `batches`."""
+
+    place: Sub  # The number of the transaction in its batch, from 0.
+    writes: list[Write]  # Each `sub` is increased by `place` * MAX_PART_KEYS.
+    compares: list[Compare]  # Comparisons of single keys, which must be true.
+    reads: list[bytes]  # These keys must be unchanged since `start`.
+    start: Timestamp
+
+
 # ---- Commands of the ledger ------------------------------------------------------------------------------------------
 
 
@@ -93,6 +108,30 @@ class Decide(Command, frozen=True, tag=1):
     prepared: tuple[tuple[GroupId, Index], ...]  # Each group, and the index of the entry with its `Prepare`.
     request: bytes = b""  # The client's id for this request, the same in all attempts; empty: it has none.
     first_start: Timestamp = 0  # The start of the request's first attempt.
+
+
+class DecideBatch(Command, frozen=True, tag=13):
+    """Commit a batch, and assign a timestamp to each of its `count` transactions. Since command version 12.
+
+    The ledger also skips each transaction that it would refuse alone. Reply: `BatchOutcome`, or as for `Decide`.
+    """
+
+    decide: Decide
+    permissions: Unsigned  # The same as `DecideIfPermitted.version`.
+    count: Sub
+    skipped: tuple[int, ...]  # The places of the transactions that are not prepared in all their groups.
+    own: tuple[Part, ...]  # The parts in the ledger's own ranges, as in `PrepareAndDecide`.
+    requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
+
+
+class AddGroup(Command, frozen=True, tag=14):
+    """Add a data group without ranges, which has this floor. Since command version 12.
+
+    Reply: `Done`, or `Forgotten` if the floor is lower than that of all other groups.
+    """
+
+    group: GroupId
+    floor: Timestamp
 
 
 class Abort(Command, frozen=True, tag=2):
@@ -212,6 +251,16 @@ class Prepare(Command, frozen=True, tag=20):
     writes: tuple[Write, ...]
 
 
+class PrepareBatch(Command, frozen=True, tag=32):
+    """Check each part of a batch like a `Prepare`, and lock the keys of those that pass. Since command version 12.
+
+    Reply: `BatchPrepared` or `TooLate`. Repeated, it gets the same `BatchPrepared`.
+    """
+
+    txn: TxnId
+    parts: tuple[Part, ...]  # In the order of their places.
+
+
 class PrepareAndDecide(Command, frozen=True, tag=11):
     """Check a transaction's part in a ledger that is also a data group, commit the transaction, and write its versions.
 
@@ -262,7 +311,7 @@ class Resolve(Command, frozen=True, tag=22):
     The timestamp `ABORTED` deletes the intents. Transactions that are not prepared here are skipped. Reply: `Done`.
     """
 
-    outcomes: tuple[tuple[TxnId, Timestamp], ...]
+    outcomes: tuple[tuple[TxnId, Timestamp | BatchOutcome], ...]  # See `Outcome.for_groups`.
 
 
 class Floor(Command, frozen=True, tag=23):
@@ -346,6 +395,17 @@ class Outcome(Reply, frozen=True, tag=50):
 
     timestamp: Timestamp
 
+    @property
+    def for_groups(self) -> Timestamp | BatchOutcome:
+        """The outcome in the form that `Resolve` needs."""
+        return self if isinstance(self, BatchOutcome) else self.timestamp
+
+
+class BatchOutcome(Outcome, frozen=True, tag=56):
+    """A batch has committed: each transaction at `timestamp` plus its place, unless this place is `skipped`."""
+
+    skipped: tuple[int, ...]
+
 
 class Forgotten(Reply, frozen=True, tag=51):
     """The ledger has forgotten the outcomes of all transactions that are as old as this one."""
@@ -378,6 +438,13 @@ class Prepared(Reply, frozen=True, tag=60):
     """The transaction has its locks. `index`: the entry that gave them, for `Decide`."""
 
     index: Index
+
+
+class BatchPrepared(Reply, frozen=True, tag=70):
+    """A batch has its locks, except for the parts at the `refused` places. `index`: as in `Prepared`."""
+
+    index: Index
+    refused: tuple[int, ...]
 
 
 class Executed(Reply, frozen=True, tag=61):
@@ -577,13 +644,14 @@ encode: Final = msgspec.msgpack.Encoder().encode
 """Encodes a command or reply."""
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
-_RangeCommand = Split | Merge | BeginMove | EndMove
-_DecisionCommand = Decide | PrepareAndDecide | Abort | AbortRequest
+_RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
+_DecisionCommand = Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
-_LockCommand = Prepare | Execute | ExecuteWithinLimits | Reserve
+_LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
-_LedgerReply = Outcome | Forgotten | ExecutedBefore | Swept | RangeChanged
-_DataReply = Prepared | Executed | Reserved | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
+_LedgerReply = Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
+_LockReply = Prepared | BatchPrepared | Executed | Reserved
+_DataReply = _LockReply | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 
 decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(_LedgerCommand | _DataCommand).decode
 """Decodes a command of the ledger or of a data group. Raises as `database.commands.decode_command` does."""

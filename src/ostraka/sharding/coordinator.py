@@ -2,7 +2,7 @@
 
 A transaction first locks its keys in all groups that own them. Then the ledger commits the transaction, and assigns its
 timestamp. After that, the client gets its answer, and the groups turn the writes into versions. If the ledger also has
-keys, it does these steps for them at once.
+keys, it does these steps for them at once. Small transactions that run at the same time share the steps: see `batches`.
 
 A coordinator has no state that other nodes need. If it crashes, they complete or abort its transactions: see
 `recovery`.
@@ -37,6 +37,7 @@ from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown
 from ostraka.model.ids import GroupId, Index, NodeId
 from ostraka.sharding import reads
 from ostraka.sharding.balancing import Balancer
+from ostraka.sharding.batches import UNDECIDED, Batches
 from ostraka.sharding.cleanup import Cleanup, compact
 from ostraka.sharding.commands import (
     ABORTED,
@@ -44,6 +45,7 @@ from ostraka.sharding.commands import (
     RESERVER,
     Abort,
     AbortRequest,
+    AddGroup,
     BeginMove,
     Busy,
     Changed,
@@ -53,6 +55,7 @@ from ostraka.sharding.commands import (
     Executed,
     ExecutedBefore,
     ExecuteWithinLimits,
+    Floor,
     Forgotten,
     KeyRange,
     Merge,
@@ -92,11 +95,15 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.recovery import propose, recover, wait_for_holder
 from ostraka.sharding.routing import owner_of_all, parts_by_owner
 from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Together, Work
+from ostraka.sharding.tickets import expected_response, ticket_of_command, ticket_of_commit
 
 T = TypeVar("T")
 
 WRITE_MEMORY_FACTOR: Final = 8
 """The factor by which writes count towards the memory of requests, since each step makes copies of them."""
+
+BATCH_ATTEMPTS: Final = 3
+"""The number of batches that a command without comparisons tries before it runs alone."""
 
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
@@ -127,7 +134,9 @@ class Coordinator:
         self._node: Final = node
         self._life: Final = life
         self._number = 0
+        self._knows_batches = False  # True once all members do.
         self._queues: Final = KeyQueues()
+        self._batches: Final = Batches(ledger, self._new_txn)
         self._memory: Final = memory or ReadMemory()
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self._cleanup: Final = Cleanup(ledger, self.data)
@@ -164,6 +173,14 @@ class Coordinator:
         if key:
             yield from self._queues.enter(key)
         try:
+            for _ in range(BATCH_ATTEMPTS if self._has_company(1) else 0):
+                ticket = ticket_of_command(command)
+                timestamp = yield from self._batches.commit(ticket)
+                if timestamp:
+                    written = timestamp if isinstance(command, Put) else 0
+                    return expected_response(command, timestamp)
+                if ticket is None or ticket.compares:  # Probably, one of them is false.
+                    break
             snapshot: Snapshot = yield Ask(self.ledger, READ_CLOCK)
             first_start, is_fresh, pause = snapshot.timestamp, False, MOVE_PAUSE
             while True:
@@ -192,6 +209,13 @@ class Coordinator:
         finally:
             if key:
                 self._queues.leave(key, written)
+
+    def _has_company(self, own_keys: int) -> bool:
+        """True if a request should try a batch, because this node is writing other keys than the request's own."""
+        if len(self._queues) <= own_keys:
+            return False
+        self._knows_batches = self._knows_batches or self._version() >= VERSION_12
+        return self._knows_batches
 
     def _execute_in(self, group: GroupId, execute: Execute, key: bytes) -> Work[Reply]:
         """Execute a command in the group that owns all its keys. Returns its result, or the reason to try again."""
@@ -294,7 +318,6 @@ class Coordinator:
             raise Refused(values.message)
         if not values and (read_at or not writes):  # A range that is empty in an old snapshot may have keys by now.
             return Committed(start)  # All that it has read is from one snapshot.
-        changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
         entered: list[bytes] = []
         timestamp: Timestamp = 0
         try:
@@ -305,6 +328,14 @@ class Coordinator:
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self.ledger)
                     return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
+            if not is_reserved and self._has_company(len(entered)):
+                timestamp = yield from self._batches.commit(
+                    ticket_of_commit(locked, values, (request, start, first_start))
+                )
+                if timestamp:
+                    return Committed(timestamp)
+                self._cautious = CAUTIOUS_ATTEMPTS
+            changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
             commit = self._commit(snapshot, start, locked, changes, request, first_start)
             if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
                 commit = self._memory.run(partial(_with_room_for, changes, commit))
@@ -445,6 +476,12 @@ class Coordinator:
             return reply
         raise Refused(reply.message if isinstance(reply, Failure) else f"the range map was not changed: {reply}")
 
+    def add_group(self, group: GroupId) -> Work[None]:
+        """Tell the ledger of a new data group, so that ranges can move there. This needs command version 12."""
+        while group not in (snapshot := (yield from fresh_snapshot(self.ledger))).needed:
+            yield from propose(group, Floor(snapshot.forgotten))
+            yield from propose(self.ledger, AddGroup(group, snapshot.forgotten))
+
     # ---- Attempts ----------------------------------------------------------------------------------------------------
 
     def _new_txn(self, start: Timestamp) -> TxnId:
@@ -563,10 +600,7 @@ class Coordinator:
                 timestamp = reply.timestamp
         except TimedOut:
             yield Start(self._settle(command))
-            raise OutcomeUnknown(
-                "the request may have been executed, since the group that decides it did not answer in time; read the "
-                "data to find out"
-            ) from None
+            raise OutcomeUnknown(UNDECIDED) from None
         except NotExecuted as error:
             yield from self._end(command.txn, ABORTED, command.prepared)
             raise error
@@ -645,7 +679,10 @@ def _contended_key(command: Put | DeleteRange | Txn) -> bytes:
     """The key for which a command queues on this node; empty: for none. One key is enough, since this is for speed."""
     if not isinstance(command, Txn):
         return command.key
-    return command.compares[0].key if command.compares else b""
+    if command.compares:
+        return command.compares[0].key
+    first = command.success[0] if command.success else None
+    return first.key if isinstance(first, Put) else b""
 
 
 def _prepares(

@@ -39,6 +39,10 @@ class KeyQueues:
     def __init__(self) -> None:
         self._queues: Final[dict[bytes, _Queue]] = {}
 
+    def __len__(self) -> int:
+        """The number of keys that this node is writing."""
+        return len(self._queues)
+
     def enter(self, key: bytes) -> Work[Timestamp]:
         """Wait until no other writer of this node works on the key. Call `leave` afterwards.
 

@@ -37,7 +37,8 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, Propose, ReadIndex, Step, Together, Work
+from ostraka.sharding.steps import Ask, Propose, ReadIndex, Step, Together, Wait, Work
+from ostraka.sharding.tickets import Ticket
 
 T = TypeVar("T")
 
@@ -113,7 +114,10 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
             raise error
         command = step.command if type(step) is Propose else None
         decides = type(command) in (Decide, PrepareAndDecide)
-        if version and type(command) is Decide:
+        ticket = step.signal if type(step) is Wait else None
+        if type(ticket) is Ticket:
+            ticket.permissions = version
+        elif version and type(command) is Decide:
             step = Propose(ledger, DecideIfPermitted(version, command))
         elif version and type(command) is PrepareAndDecide:
             step = Propose(ledger, replace(command, permissions=version))
@@ -125,6 +129,8 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
             accepted = (is_local or before == ReadIndex(ledger)) and value.permissions <= version
         elif type(value) is ExecutedBefore:
             accepted = True  # An earlier call of the same client has executed the request, and only that is shown.
+        elif type(ticket) is Ticket:
+            accepted = ticket.timestamp != ABORTED
         elif decides:
             accepted = type(value) is Outcome and value.timestamp != ABORTED
         elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare | Execute)):

@@ -184,5 +184,5 @@ def are_versions(ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at
         elif outcome is not None and ABORTED < outcome.timestamp <= at:
             complete = False
             if not (yield Released(group, holder, RESOLVE_TIMEOUT)):
-                yield from propose(group, Resolve(((holder, outcome.timestamp),)))
+                yield from propose(group, Resolve(((holder, outcome.for_groups),)))
     return complete

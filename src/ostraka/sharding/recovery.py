@@ -90,7 +90,7 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
     for place, reply in zip(undecided, aborts, strict=True):
         outcomes[place] = reply
     known = [
-        (holder, outcome.timestamp)
+        (holder, outcome.for_groups)
         for holder, outcome in zip(holders, outcomes, strict=True)
         if isinstance(outcome, Outcome)
     ]

@@ -6,7 +6,7 @@ Rows, by their first byte:
     z                     `LedgerState`
     zp                    the oldest version of users and roles at which permissions may be checked; missing: 0
     zm                    the clock at each minute of the last hour, as (cluster time, timestamp)
-    t txn                 the outcome of a transaction: its commit timestamp, or ABORTED
+    t txn                 the outcome of a transaction: its commit timestamp, ABORTED, or a `BatchOutcome`
     q request             a client's request that was executed, as (commit timestamp, start of its first attempt)
     f timestamp, request  the same requests by the start of their first attempt, so that the oldest are found
     r timestamp, request  a request whose attempts with this start are aborted
@@ -31,8 +31,11 @@ from ostraka.sharding.commands import (
     ABORTED,
     Abort,
     AbortRequest,
+    AddGroup,
+    BatchOutcome,
     BeginMove,
     Decide,
+    DecideBatch,
     DecideIfPermitted,
     Done,
     EndMove,
@@ -93,7 +96,7 @@ _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(L
 _decode_group: Final[Callable[[bytes], DataGroup]] = msgspec.msgpack.Decoder(DataGroup).decode
 _decode_minutes: Final = msgspec.msgpack.Decoder(list[tuple[ClusterTime, Timestamp]]).decode
 _decode_version: Final = msgspec.msgpack.Decoder(int).decode
-_decode_timestamp: Final = msgspec.msgpack.Decoder(Timestamp).decode
+_decode_outcome: Final = msgspec.msgpack.Decoder(int | BatchOutcome).decode
 _decode_request: Final = msgspec.msgpack.Decoder(tuple[Timestamp, Timestamp]).decode
 
 
@@ -114,6 +117,7 @@ class Ledger(GroupMachine):
             Sweep: self._sweep,
             Floored: self._floored,
             RaiseClock: self._raise_clock,
+            AddGroup: self._add_group,
             Split: self._split,
             Merge: self._merge,
             BeginMove: self._begin_move,
@@ -197,31 +201,62 @@ class Ledger(GroupMachine):
         """
         request = command.request
         known = self._outcome(command.txn)
-        if type(known) is Outcome:
+        if isinstance(known, Outcome):
             return known
         if request and (executed := self._executed(request)):
             return executed
         if permissions < self._permissions:
             return AUTH_OLD_REVISION
-        if known or (request and command.first_start < self._state.expired):
-            return Forgotten()
-        if request and self._aborted_requests.get(encode_timestamp(command.txn.start) + request) is not None:
+        if known or (request and self._is_too_late(request, command.txn.start, command.first_start)):
             return Forgotten()
         if any(group not in self._groups for group, _ in command.prepared):
             return UNKNOWN_GROUP
         return None
 
+    def _is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool:
+        """True if a request's attempts with this start are too old, or were aborted."""
+        if start < self._state.forgotten or first_start < self._state.expired:
+            return True
+        return self._aborted_requests.get(encode_timestamp(start) + request) is not None
+
     def commit(self, command: Decide) -> Outcome:
         """Commit a transaction. The timestamp is assigned here, so it is later than all reads before this entry."""
-        txn, request, state = command.txn, command.request, self._state
-        state.clock += 1
-        self._outcomes.add(encode_txn(txn), encode(state.clock))
+        self._state.clock += 1
+        outcome = Outcome(self._state.clock)
+        self._record(command, outcome)
+        if command.request:
+            self._remember(command.request, outcome.timestamp, command.first_start)
+        return outcome
+
+    def commit_batch(self, command: DecideBatch, shard: Shard) -> Outcome:
+        """Commit a batch. Transactions without a request id and without keys in this `shard` cost nothing."""
+        first, skipped = self._state.clock + 1, set(command.skipped)
+        own = {part.place: part for part in command.own}
+        for place in sorted({*own, *command.requests} - skipped):
+            part, (request, start, first_start) = own.get(place), command.requests.get(place, (b"", 0, 0))
+            is_refused = request != b"" and (
+                self._executed(request) is not None or self._is_too_late(request, start, first_start)
+            )
+            if is_refused or (part is not None and not shard.accepts(part, ())):
+                skipped.add(place)
+                continue
+            if part is not None:
+                shard.write_parts(part.writes, first, ())
+            if request:
+                self._remember(request, first + place, first_start)
+        self._state.clock += command.count
+        outcome = BatchOutcome(first, tuple(sorted(skipped)))
+        self._record(command.decide, outcome)
+        return outcome
+
+    def _record(self, command: Decide, outcome: Outcome) -> None:
+        self._outcomes.add(encode_txn(command.txn), encode(outcome.for_groups))
         for group, index in command.prepared:
             self._need(group, index)
-        if request:
-            self._table.put(b"q" + request, encode((state.clock, command.first_start)))
-            self._requests.add(encode_timestamp(command.first_start) + request, b"")
-        return Outcome(state.clock)
+
+    def _remember(self, request: bytes, timestamp: Timestamp, first_start: Timestamp) -> None:
+        self._table.put(b"q" + request, encode((timestamp, first_start)))
+        self._requests.add(encode_timestamp(first_start) + request, b"")
 
     def _raise_clock(self, command: RaiseClock) -> Reply:
         self._state.clock = max(self._state.clock, command.timestamp)
@@ -249,7 +284,8 @@ class Ledger(GroupMachine):
         """The outcome of a transaction; None if it is undecided."""
         row = self._outcomes.get(encode_txn(txn))
         if row is not None:
-            return Outcome(_decode_timestamp(row))
+            found = _decode_outcome(row)
+            return found if isinstance(found, BatchOutcome) else Outcome(found)
         return Forgotten() if txn.start < self._state.forgotten else None
 
     def _executed(self, request: bytes) -> ExecutedBefore | None:
@@ -295,6 +331,14 @@ class Ledger(GroupMachine):
                 self._ranges.replace(replace(each, owners=((0, before[1]), *owners)))
 
     # ---- Range map ---------------------------------------------------------------------------------------------------
+
+    def _add_group(self, command: AddGroup) -> Reply:
+        if command.group not in self._groups:
+            if command.floor < self._state.forgotten:
+                return Forgotten()
+            self._groups[command.group] = DataGroup(0, command.floor)
+            self._changed_groups.add(command.group)
+        return Done()
 
     def _split(self, command: Split) -> Reply:
         found = self._ranges.at(command.key)
@@ -366,6 +410,7 @@ class LedgerShard(GroupMachine):
             **self._ledger.commands,
             **self._shard.commands,
             PrepareAndDecide: self._prepare_and_decide,
+            DecideBatch: self._decide_batch,
         }
 
     def begin(self, entry: Entry) -> None:
@@ -394,3 +439,7 @@ class LedgerShard(GroupMachine):
         outcome = ledger.commit(command.decide)
         shard.write(own.writes, outcome.timestamp)
         return outcome
+
+    def _decide_batch(self, command: DecideBatch) -> Reply:
+        found = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
+        return found or self._ledger.commit_batch(command, self._shard)

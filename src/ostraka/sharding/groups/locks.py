@@ -145,6 +145,12 @@ class Locks:
             found |= self.writers(each)
         return min(found, key=lambda txn: (self._prepared[txn].first_start, txn)) if found else None
 
+    def is_free(self, key: bytes) -> bool:
+        """True if this key has no lock of any kind."""
+        if key in self._writers or key in self._readers:
+            return False
+        return not (self._range_readers and list(self._ranges.containing(key)))
+
     def writer(self, key: bytes) -> TxnId | None:
         """The transaction that will write this key, or None."""
         return self._writers.get(key)

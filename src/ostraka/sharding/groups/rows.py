@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from ostraka.model.ids import Index
-from ostraka.sharding.commands import Executed, KeyRange, Prepared, Reserved, Timestamp, Write
+from ostraka.sharding.commands import BatchPrepared, Executed, KeyRange, Prepared, Reserved, Timestamp, Write
 
 
 class LedgerState(msgspec.Struct, array_like=True):
@@ -41,4 +41,4 @@ class PreparedTxn(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first_start: Timestamp
     reads: tuple[KeyRange, ...]
     writes: tuple[Write, ...]  # In the order of `sub`.
-    reply: Prepared | Executed | Reserved  # The reply to its command, for repetitions.
+    reply: Prepared | BatchPrepared | Executed | Reserved  # The reply to its command, for repetitions.

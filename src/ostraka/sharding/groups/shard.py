@@ -12,7 +12,7 @@ be resolved after a later one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
@@ -36,14 +36,18 @@ from ostraka.database.commands import (
 from ostraka.database.digest import TrackedTable
 from ostraka.database.etcd_enums import SortOrder, SortTarget
 from ostraka.database.results import ResultBudget
+from ostraka.database.txn import holds
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Change, Table, TableView
 from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
     ABORTED,
+    MAX_PART_KEYS,
     OMITTED,
     UNDECIDED_REVISION,
     Adopt,
+    BatchOutcome,
+    BatchPrepared,
     BeginCopy,
     Busy,
     Changed,
@@ -66,7 +70,9 @@ from ostraka.sharding.commands import (
     Load,
     Loaded,
     NotMine,
+    Part,
     Prepare,
+    PrepareBatch,
     Prepared,
     ReadAt,
     ReadVersions,
@@ -116,6 +122,7 @@ INVALID_COPY: Final = Failure(
 )
 
 
+_revision: Final = attrgetter("revision")
 _sub: Final = attrgetter("sub")
 _decode_state: Final[Callable[[bytes], ShardState]] = msgspec.msgpack.Decoder(ShardState).decode
 
@@ -132,6 +139,7 @@ class Shard(GroupMachine):
         self._first_ranges: Final = ranges
         self.commands = {
             Prepare: self._prepare,
+            PrepareBatch: self._prepare_batch,
             Execute: self._execute,
             ExecuteWithinLimits: self._execute,
             Reserve: self._reserve,
@@ -164,7 +172,7 @@ class Shard(GroupMachine):
         self._deleted_bytes = self._previous_bytes = 0
 
     def _save(self) -> None:
-        self._changes.sort(key=lambda change: change.revision)  # Changes of one revision stay in the order of `sub`.
+        self._changes.sort(key=_revision)  # Changes of one revision stay in the order of `sub`.
         self._resolved.delete_before(self._state.floor)
         self._sweep(SWEEP_CHANGES_PER_ENTRY)
         self._holdings.save()
@@ -272,9 +280,59 @@ class Shard(GroupMachine):
         return self._prepare_refusal(command)
 
     def write(self, writes: tuple[Write, ...], timestamp: Timestamp) -> None:
-        """Write versions at this timestamp, for a transaction that commits in the present entry."""
+        """Write the versions of a transaction that has committed at this timestamp."""
         for write in _in_order(writes):
-            self._write(write, timestamp)
+            self._write(write, timestamp, write.sub)
+
+    def _prepare_batch(self, command: PrepareBatch) -> Reply:
+        """Lock the keys of many transactions as those of one. It counts as the oldest, since it waits for no lock."""
+        if known := self._earlier_reply(command.txn):
+            return known
+        reads: list[bytes] = []
+        writes: dict[bytes, Write] = {}
+        refused: list[int] = []
+        for part in command.parts:
+            if not self.accepts(part, writes):
+                refused.append(part.place)
+                continue
+            reads += part.reads
+            for compare in part.compares:
+                reads.append(compare.key)
+            for write in part.writes:
+                writes[write.key] = write
+        reply = BatchPrepared(self._index, tuple(refused))
+        shared = tuple([range_of(key) for key in reads if key not in writes])
+        self._locks.add(command.txn, PreparedTxn(0, shared, tuple(writes.values()), reply))
+        return reply
+
+    def accepts(self, part: Part, written: Container[bytes]) -> bool:
+        """True if a part of a batch passes the checks of a `Prepare`. `written`: the intents of earlier parts.
+
+        It may write what earlier parts have read, because it commits after them.
+        """
+        for write in part.writes:
+            if not (self._may_read(write.key, written) and self._locks.is_free(write.key)):
+                return False
+        for compare in part.compares:
+            if not (self._may_read(compare.key, written) and holds(compare, mvcc.current(self._table, compare.key))):
+                return False
+        for key in part.reads:
+            if not self._may_read(key, written) or _key_changed_since(self._table, key, part.start):
+                return False
+        return not part.reads or part.start >= self._state.floor
+
+    def _may_read(self, key: bytes, written: Container[bytes]) -> bool:
+        """True if a part of a batch can get a shared lock on this key."""
+        if not key or key in written or self._locks.writer(key) is not None:
+            return False
+        return self._holdings.at(key).holding in LOCKABLE
+
+    def write_parts(self, writes: Sequence[Write], first: Timestamp, skipped: Container[int]) -> None:
+        """Write the versions of a batch's transactions, whose timestamps begin with `first`."""
+        for write in writes:
+            place = write.sub // MAX_PART_KEYS
+            if place not in skipped:
+                self._write(write, first + place, write.sub % MAX_PART_KEYS)
 
     def _execute(self, command: Execute) -> Reply:
         """Execute a command on an overlay, which records its reads and writes. Then lock these, and keep the writes.
@@ -385,20 +443,21 @@ class Shard(GroupMachine):
         return reply
 
     def _resolve(self, command: Resolve) -> Reply:
-        for txn, timestamp in command.outcomes:
+        for txn, outcome in command.outcomes:
             prepared = self._locks.remove(txn)
             if prepared is None:
                 continue
-            if timestamp != ABORTED:
-                for write in prepared.writes:
-                    self._write(write, timestamp)
+            if isinstance(outcome, BatchOutcome):
+                self.write_parts(prepared.writes, outcome.timestamp, set(outcome.skipped))
+            elif outcome != ABORTED:
+                self.write(prepared.writes, outcome)
             if txn.start >= self._state.floor:  # The floor refuses all others.
                 self._resolved.add(encode_txn(txn), b"")
         return Done()
 
-    def _write(self, write: Write, timestamp: Timestamp) -> None:
+    def _write(self, write: Write, timestamp: Timestamp, sub: int) -> None:
         """Turn an intent into a version. The deletion of a key that does not exist changes nothing."""
-        key, value, sub = write
+        key, value, _ = write
         if value is None:
             deleted = mvcc.delete_range(self._table, DeleteRange(key), timestamp, sub)
             assert not isinstance(deleted, Failure), f"deletion of {key!r}: {deleted}"
@@ -497,15 +556,19 @@ def _in_order(writes: tuple[Write, ...]) -> tuple[Write, ...]:
     return writes if len(writes) < 2 else tuple(sorted(writes, key=_sub))
 
 
+def _key_changed_since(table: TableView, key: bytes, timestamp: Timestamp) -> bool:
+    row = table.get(b"c" + key) or table.get(b"d" + key)
+    return row is not None and mvcc.revision_of(row) > timestamp
+
+
 def changed_since(table: TableView, keys: KeyRange, timestamp: Timestamp) -> bool:
     """True if a key of this range was changed after the timestamp, or if too many rows must be read to find out.
 
     It reads the range's newest versions and all changes since then at the same time, until one of them ends.
     """
-    later = mvcc.encode_change_id(timestamp + 1, 0)
     if is_one_key(keys):
-        row = table.get(b"c" + keys.start) or table.get(b"d" + keys.start)
-        return row is not None and mvcc.change_id_of(row) >= later
+        return _key_changed_since(table, keys.start, timestamp)
+    later = mvcc.encode_change_id(timestamp + 1, 0)
     is_new = [mvcc.change_id_of(row) >= later for _, row in islice(newest_rows(table, keys), SHORT_RANGE_ROWS)]
     if len(is_new) < min(SHORT_RANGE_ROWS, MAX_CHANGES_TO_SCAN):
         return any(is_new)

@@ -12,7 +12,9 @@ from ostraka.model.requests import Entry, unpack
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import (
+    BatchOutcome,
     Decide,
+    DecideBatch,
     DecideIfPermitted,
     PrepareAndDecide,
     Timestamp,
@@ -61,10 +63,15 @@ class CommitTimes:
                     command = command.command
                 elif isinstance(command, PrepareAndDecide):
                     command = command.decide
-                if not isinstance(command, Decide) or not isinstance(reply, Decision):
-                    continue
-                # An aborted transaction has the timestamp 0. Another node may have executed this entry before.
-                if reply.timestamp > (self._commits[-1][0] if self._commits else 0):
-                    self._commits.append((reply.timestamp, self._trace.now))
-                    if (call := self._calls.get(command.request)) is not None:
-                        self._trace.took_effect(call, f"at timestamp {reply.timestamp}")
+                if isinstance(command, Decide) and isinstance(reply, Decision):
+                    self._committed(command.request, reply.timestamp)
+                elif isinstance(command, DecideBatch) and isinstance(reply, BatchOutcome):
+                    for place in sorted(set(range(command.count)) - set(reply.skipped)):
+                        self._committed(command.requests.get(place, (b"",))[0], reply.timestamp + place)
+
+    def _committed(self, request: bytes, timestamp: Timestamp) -> None:
+        # An aborted transaction has the timestamp 0. Another node may have executed this entry before.
+        if timestamp > (self._commits[-1][0] if self._commits else 0):
+            self._commits.append((timestamp, self._trace.now))
+            if (call := self._calls.get(request)) is not None:
+                self._trace.took_effect(call, f"at timestamp {timestamp}")

@@ -1,0 +1,234 @@
+"""Batches: the small transactions that one node runs at the same time share one two-phase commit.
+
+A batch has one id, one record of locks in each group, and one outcome. Each of its transactions still has a timestamp
+of its own. A batch never waits for a lock: it skips each transaction that a group refuses, for whatever reason. The
+coordinator then runs that one alone.
+
+Evidence: tests/sharding/test_batches.py. Reasons: docs/decisions/0031-small-transactions-commit-in-batches.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
+from ostraka.model.ids import MILLISECOND, Duration, GroupId
+from ostraka.sharding.commands import (
+    ABORTED,
+    MAX_PART_KEYS,
+    BatchOutcome,
+    BatchPrepared,
+    Decide,
+    DecideBatch,
+    Outcome,
+    OwnedRange,
+    Part,
+    PrepareBatch,
+    Resolve,
+    Snapshot,
+    Timestamp,
+    TxnId,
+    Write,
+)
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.recovery import propose
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
+from ostraka.sharding.tickets import Ticket
+
+MAX_BATCH_TICKETS: Final = 256
+MAX_BATCH_BYTES: Final = 256 << 10
+"""A batch with this many transactions, or bytes of keys and values, begins at once."""
+
+MIN_TICKETS_TO_WAIT: Final = 8
+"""The next batch waits for earlier ones only while they have at least this many transactions."""
+MAX_BATCH_WAIT: Final[Duration] = 200 * MILLISECOND
+"""The maximum length of this wait."""
+
+GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
+"""The time after which a batch goes on without the groups that have not answered. It is below `HOLDER_TIMEOUT`."""
+
+UNDECIDED: Final = (
+    "the request may have been executed, since the group that decides it did not answer in time; read the data to find "
+    "out"
+)
+
+
+class _Batch:
+    def __init__(self) -> None:
+        self.tickets: Final[list[Ticket]] = []
+        self.size = 0
+        self.parts: Final[dict[GroupId, list[Part]]] = {}
+        self.skipped: Final[set[int]] = set()
+        self.awaited: Final[set[GroupId]] = set()  # The groups that have not answered yet.
+        self.replies: Final[dict[GroupId, BatchPrepared]] = {}
+        self.outcome: Outcome | None = Outcome(ABORTED)  # None: only the ledger knows it.
+        self.due: Final = Signal()
+        self.prepared: Final = Signal()
+        self.ended: Final = Signal()
+
+
+class Batches:
+    """The batches of one coordinator."""
+
+    def __init__(self, ledger: GroupId, new_txn: Callable[[Timestamp], TxnId]) -> None:
+        self._ledger: Final = ledger
+        self._new_txn: Final = new_txn
+        self._next: _Batch | None = None  # The batch that takes new tickets.
+        self._under_way = 0  # The number of tickets in batches that have begun.
+        self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
+
+    def commit(self, ticket: Ticket | None) -> Work[Timestamp]:
+        """Try to commit a transaction in the next batch. Returns its timestamp, or ABORTED if it was not executed.
+
+        Raises OutcomeUnknown if it may have been executed.
+        """
+        if ticket is None or not ticket.is_small:
+            return ABORTED
+        batch = self._next or _Batch()
+        place = len(batch.tickets)
+        batch.tickets.append(ticket)
+        batch.size += ticket.size
+        if place == 0:
+            self._next = batch
+            yield Start(self._run(batch))
+        elif place + 1 >= MAX_BATCH_TICKETS or batch.size >= MAX_BATCH_BYTES:
+            self._next = None
+            batch.due.give()
+        try:
+            yield Wait(ticket)
+        except TimedOut as error:
+            batch.skipped.add(place)
+            if not ticket.is_in_doubt:
+                raise error
+        if ticket.is_in_doubt:
+            raise OutcomeUnknown(UNDECIDED)
+        return ticket.timestamp
+
+    def _run(self, batch: _Batch) -> Work[None]:
+        count = 0
+        try:
+            yield from self._collect(batch)
+            count = len(batch.tickets)
+            self._under_way += count
+            snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+            txn = self._new_txn(snapshot.timestamp)
+            yield from self._prepare(batch, txn, snapshot.ranges)
+            if len(batch.skipped) < count:
+                yield from self._decide(batch, txn)
+        except (NotExecuted, OutcomeUnknown):
+            pass  # Each ticket tells whether it may have been executed.
+        self._under_way -= count
+        # In this order, a group gets the `Resolve` first, and the commands of the next writers in the same entry.
+        if self._next is not None and self._under_way < MIN_TICKETS_TO_WAIT:
+            self._next.due.give()
+        batch.ended.give()
+        for ticket in batch.tickets:
+            ticket.give()
+
+    def _collect(self, batch: _Batch) -> Work[None]:
+        """Take tickets until the earlier batches have ended, and then until the end of the turn."""
+        try:
+            if self._under_way >= MIN_TICKETS_TO_WAIT:
+                yield from _wait(batch.due, MAX_BATCH_WAIT)
+            yield Pause(0)
+        finally:
+            if self._next is batch:
+                self._next = None
+
+    def _prepare(self, batch: _Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
+        """Lock the keys in all groups but the ledger. Skip the transactions that lack some of their locks."""
+        for place, ticket in enumerate(batch.tickets):
+            for group, part in _parts(ranges, ticket, place).items():
+                batch.parts.setdefault(group, []).append(part)
+        others = sorted(batch.parts.keys() - {self._ledger})
+        batch.awaited.update(set(others) - self._silent)
+        for group in sorted(batch.awaited):
+            yield Start(self._hold_locks(batch, group, PrepareBatch(txn, tuple(batch.parts[group]))))
+        if batch.awaited:
+            yield from _wait(batch.prepared, GROUP_TIMEOUT)
+        self._silent.update(batch.awaited)
+        for group in others:
+            reply = batch.replies.get(group)
+            batch.skipped.update([part.place for part in batch.parts[group]] if reply is None else reply.refused)
+
+    def _hold_locks(self, batch: _Batch, group: GroupId, command: PrepareBatch) -> Work[None]:
+        """Lock keys in one group, and release them when the batch has ended, which may be before the group answers."""
+        try:
+            reply = yield from propose(group, command)
+            if isinstance(reply, BatchPrepared):
+                batch.replies[group] = reply
+        except NotExecuted:
+            pass  # If it has locks after a timeout, `recovery` releases them.
+        self._silent.discard(group)
+        batch.awaited.discard(group)
+        if not batch.awaited:
+            batch.prepared.give()
+        yield Wait(batch.ended)
+        if group in batch.replies and batch.outcome is not None:
+            yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
+
+    def _decide(self, batch: _Batch, txn: TxnId) -> Work[None]:
+        tickets = {place: each for place, each in enumerate(batch.tickets) if place not in batch.skipped}
+        command = DecideBatch(
+            Decide(txn, tuple([(group, reply.index) for group, reply in batch.replies.items()])),
+            min([each.permissions for each in tickets.values()]),
+            len(batch.tickets),
+            tuple(sorted(batch.skipped)),
+            tuple(batch.parts.get(self._ledger, ())),
+            {place: each.request for place, each in tickets.items() if each.request[0]},
+        )
+        batch.outcome = None
+        for ticket in tickets.values():
+            ticket.is_in_doubt = True
+        outcome = yield from self._outcome_of(command)
+        batch.outcome = outcome
+        for place, ticket in tickets.items():
+            ticket.is_in_doubt = False
+            if isinstance(outcome, BatchOutcome) and place not in outcome.skipped:
+                ticket.timestamp = outcome.timestamp + place
+
+    def _outcome_of(self, command: DecideBatch) -> Work[Outcome]:
+        """Let the ledger decide. Each refusal is final. Raises TimedOut or OutcomeUnknown if the outcome is unknown."""
+        try:
+            reply = yield Propose(self._ledger, command)
+        except OutcomeUnknown as error:
+            reply = yield from propose(self._ledger, command, persistent=True)
+            if not isinstance(reply, Outcome):
+                raise error
+        except TimedOut:
+            raise
+        except NotExecuted:
+            return Outcome(ABORTED)
+        return reply if isinstance(reply, Outcome) else Outcome(ABORTED)
+
+
+def _parts(ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> dict[GroupId, Part]:
+    """The part of a transaction in each group that owns some of its keys."""
+    parts: dict[GroupId, Part] = {}
+
+    def part_with(key: bytes) -> Part:
+        group = owner_of(ranges, key)
+        if group not in parts:
+            parts[group] = Part(place, [], [], [], ticket.request[1])
+        return parts[group]
+
+    for sub, (key, value) in enumerate(ticket.values.items(), place * MAX_PART_KEYS):
+        part_with(key).writes.append(Write(key, value, sub))
+    for compare in ticket.compares:
+        part_with(compare.key).compares.append(compare)
+    for key in ticket.reads:
+        part_with(key).reads.append(key)
+    return parts
+
+
+def _wait(signal: Signal, timeout: Duration) -> Work[None]:
+    """Wait for a signal, but not longer than this."""
+    yield Start(_give_after(signal, timeout))
+    yield Wait(signal)
+
+
+def _give_after(signal: Signal, timeout: Duration) -> Work[None]:
+    yield Pause(timeout)
+    signal.give()

@@ -25,7 +25,7 @@ from typing import Any
 
 from versus.main import REPOSITORY, positive
 
-from ostraka.database.commands import Put
+from ostraka.database.commands import VERSION_11, Put
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Batch, Entry, Kind, Request, pack
@@ -221,7 +221,7 @@ class World:
     def run(self) -> None:
         others = self.parts()[1]
         for node, member in enumerate(others, start=1):
-            coordinator = Coordinator(LEDGER, range(LEDGER + 1, LEDGER + 1 + len(others)), node, 1)
+            coordinator = Coordinator(LEDGER, range(LEDGER + 1, LEDGER + 1 + len(others)), node, 1, lambda: VERSION_11)
             for caller in range(CALLERS):
                 self.call(member, coordinator, node * CALLERS + caller)
         while self.now < WARMUP + MEASURED:

@@ -244,7 +244,7 @@ def test_a_ledger_with_keys_checks_them_like_every_data_group():
 
 
 def test_a_new_group_can_get_ranges_and_never_lowers_the_floor():
-    ledger = LocalGroup(make_ledger)
+    ledger = LocalGroup(make_ledger_shard)
     ledger.submit(Floored(2, 5), Floored(3, 5))
     assert ledger.do(AddGroup(4, 4)) == Forgotten()
     ledger.submit(AddGroup(4, 5), Floored(2, 9), Floored(3, 9))

@@ -500,6 +500,20 @@ def test_a_commit_without_reads_is_executed_once_on_the_newest_keys_at_a_member_
     assert values(keyspace)[writes[0].key.decode()] == "later"
 
 
+def test_a_compaction_that_reaches_only_some_groups_has_an_unknown_outcome(keyspace, monkeypatch):
+    def without_leader(group, command):
+        if group == RIGHT:
+            raise NotLeader("no leader")
+        return (yield from propose(group, command))
+
+    keyspace.run(keyspace.coordinator.execute(Put(b"a", b"1")))
+    with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):
+        patch.setattr("ostraka.sharding.cleanup.propose", without_leader)
+        keyspace.run(keyspace.coordinator.compact(2))
+    assert keyspace.run(keyspace.coordinator.read(ALL, 1)) == COMPACTED
+    assert keyspace.run(keyspace.coordinator.compact(2)) == CompactDone(2)
+
+
 def test_no_attempt_with_locks_commits_after_a_conflict_of_its_retry(keyspace, monkeypatch):
     """The retry would have to read too many rows to check its range. The first attempt has checked it in time."""
     monkeypatch.setattr(shard, "MAX_CHANGES_TO_SCAN", 1)

@@ -11,6 +11,7 @@ from typing import Final
 
 from ostraka.database.commands import CompactDone, Failure
 from ostraka.database.mvcc import revision_error
+from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     CompactHistory,
@@ -90,6 +91,8 @@ def compact(ledger: GroupId, data: Sequence[GroupId], revision: int) -> Work[Com
         return refused
     replies = yield Together(tuple([_compact_group(ledger, group, revision) for group in data]))
     for reply in replies:
+        if isinstance(reply, NotExecuted):
+            raise OutcomeUnknown("the history may be compacted in only some groups: repeat the compaction") from reply
         if isinstance(reply, Exception):
             raise reply
     return CompactDone(snapshot.timestamp)

@@ -279,7 +279,7 @@ class Outages(RecurringFault):
     mean_interval = 4 * SECOND
 
     def inject(self, world: World) -> None:
-        node, lasting = self._pick(world.nodes), self._between(SECOND, 3 * SECOND)
+        node, lasting = self._pick(world.nodes), self._between(SECOND, 5 * SECOND)
         if self._dice.getrandbits(1):
             world.pause(node, lasting)
         else:

@@ -59,7 +59,7 @@ class Mix(Programs):
             for actions in self._actions
             for action in actions
         }
-        self._timeout: Final = pick(dice, (0.6, 1.0, 1.5, 5.0))
+        self._timeouts: Final = pick(dice, (0.6, 1.0, 1.5)), 5.0  # Only long calls outlast the members' own timeouts.
         self._called = 0
         self._set_up_at: Instant = NEVER
         self.client_faults = tuple(each for each in CLIENT_FAULTS if roll(dice, 2))
@@ -99,7 +99,7 @@ class Mix(Programs):
         """Begin calls at random times, whether or not earlier ones have ended. So faults don't slow the load down."""
         idle: list[Caller] = []
         tasks: list[asyncio.Task[Caller]] = []
-        async with Clients(self._timeout) as clients:
+        async with Clients(self._timeouts[number % 2]) as clients:
             try:
                 while not self.world.faults_ended or tasks:
                     await asyncio.sleep(roll(self.dice, self._pause) / 1000)

@@ -23,7 +23,7 @@ from ostraka.client import (
     Txn,
 )
 from ostraka.client.kv import AsyncKV
-from ostraka.errors import EventsLost, NotExecuted, OstrakaError, Refused
+from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refused
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.judges.keyspaces import (
     PREFIX,
@@ -57,7 +57,7 @@ class KeyspaceCalls:
         """The calls of a run. Each run has puts."""
         reads = (self.read, self.read_serializable, self.read_at_level, self.read_old, self.watch_briefly)
         drawn = draw_weights(dice, (self.put, self.delete, self.txn, self.compact, *reads))
-        return [self.put, *drawn, *[self.keep_compacting] * (roll(dice, 3) == 0)]
+        return [self.put, *drawn, *[each for each in (self.keep_compacting, self.poll) if roll(dice, 3) == 0]]
 
     @contextmanager
     def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
@@ -143,6 +143,13 @@ class KeyspaceCalls:
 
     async def read_serializable(self, caller: Caller) -> None:
         await self._read(caller, "serializable read", _any_span(caller.dice), {"serializable": True})
+
+    async def poll(self, caller: Caller) -> None:
+        """Read one member's state again and again for a while. So a read waits for the member when it restarts."""
+        for _ in range(8 if caller.node else 1):
+            with suppress(OstrakaError):
+                await self.read_serializable(caller)
+            await asyncio.sleep(0.1)
 
     async def read_at_level(self, caller: Caller) -> None:
         level: Any = pick(caller.dice, ({"consistency": "eventual"}, {"consistency": "bounded", "max_staleness": 0.1}))
@@ -253,7 +260,10 @@ class ShardedCalls(KeyspaceCalls):
         await self._transact(caller, "transaction", [_any_span(caller.dice) for _ in range(1 + roll(caller.dice, 2))])
 
     async def transact_blindly(self, caller: Caller) -> None:
-        await self._transact(caller, "transaction without reads", [])
+        try:
+            await self._transact(caller, "transaction without reads", [])
+        except Conflict as conflict:  # An earlier attempt could still be executed.
+            raise AssertionError(f"call {caller.number} has read nothing, and has a conflict") from conflict
 
     async def _transact(self, caller: Caller, kind: str, spans: list[Span]) -> None:
         """Run an interactive transaction: once, or again after each conflict."""

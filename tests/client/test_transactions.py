@@ -367,11 +367,12 @@ async def test_a_function_with_several_conflicts_locks_its_keys_before_it_reads_
         @client.transactional
         async def loses(t: Any) -> None:
             await t.put("sum", str((await t.get_prefix("a")).count))
-            if not reserved:
+            if all(each.without_locks for each in reserved):
                 keyspace.write({b"a": b""})
 
         await loses()
-    (request,) = reserved
+    request = reserved[-1]
+    assert len(reserved) == RESERVE_AFTER, "it waits in order from its first conflict on"
     assert len(keyspace.commits) == RESERVE_AFTER + 1 and keyspace.commits[-1].reservation == 7
     assert (request.reads[0].key, request.writes, request.first_revision) == (b"a", [b"sum"], 1)
 

@@ -21,10 +21,11 @@ from ostraka.database.commands import (
 )
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
-from ostraka.server.kv.reservations import MAX_RESERVATIONS, RESERVATION_TIMEOUT, Reservations
+from ostraka.node.keyspaces.reservations import MAX_PASSES, MAX_RESERVATIONS, RESERVATION_TIMEOUT, Reservations
 from tests.node.scripted import ManualClock
 
 from .scripted import World
+from .sharded import ORDERS, ShardedWorld
 
 
 class Queue:
@@ -51,13 +52,27 @@ class Queue:
 
 def test_the_oldest_rival_is_next():
     queue = Queue()
-    for age, *keys in ((5, b"a"), (4, b"a"), (1, b"a", b"b"), (6, b"b"), (7, b"ab")):
+    for age, *keys in ((5, b"a"), (4, b"a"), (1, b"a", b"b"), (6, b"a", b"b"), (7, b"ab")):
         queue.reserve(age, *keys)
     assert queue.answered == [5, 7]
     queue.end(5)
     assert queue.answered == [5, 7, 1]
     queue.end(1)
-    assert queue.answered == [5, 7, 1, 4, 6]
+    assert queue.answered == [5, 7, 1, 4]
+
+
+def test_only_some_younger_rivals_pass_one_that_waits_for_another_key():
+    queue, younger = Queue(), list(range(3, 3 + MAX_PASSES))
+    queue.reserve(1, b"a")
+    queue.reserve(2, b"a", b"b")
+    for age in younger:
+        queue.reserve(age, b"b")
+        queue.end(age)
+    queue.reserve(99, b"b")
+    assert queue.answered == [1, *younger]
+    queue.end(1)
+    queue.end(2)
+    assert queue.answered == [1, *younger, 2, 99]
 
 
 @pytest.mark.parametrize(
@@ -125,3 +140,25 @@ def test_locks_and_the_end_of_leases_do_not_wait():
     assert call("/v3lockpb.Lock/Lock", etcd.LockRequest(name=b"l", lease=2)) == [0]
     assert call("/v3lockpb.Lock/Unlock", etcd.UnlockRequest(key=b"l/2")) == [0]
     assert call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"l/2")) == []
+
+
+@pytest.mark.parametrize("has_conflict", [False, True])
+def test_a_reservation_without_locks_waits_for_the_commit_of_its_rival(has_conflict):
+    world, service, keys = ShardedWorld(), "/ostraka.v1.Transactions/", [{"key": b"a"}, {"key": b"z"}]
+    first, second = (
+        etcd.ReserveRequest(request=name * 16, reads=keys, writes=[b"a"], without_locks=True) for name in (b"1", b"2")
+    )
+    held = world.sharded(service + "Reserve", first)
+    waiting = world.call(service + "Reserve", second, **ORDERS)
+    put = world.sharded("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"z" if has_conflict else b"other"))
+    world.settle()
+    assert not waiting
+    commit = etcd.CommitRequest(
+        revision=held.header.revision, request=first.request, reads=keys, writes=keys, reservation=held.reservation
+    )
+    done = world.sharded(service + "Commit", commit)
+    assert isinstance(done, tuple) == has_conflict
+    began = world.local.clock.now()
+    granted = etcd.ReserveResponse.FromString(world.finish(waiting).body)
+    assert granted.header.revision == (put if has_conflict else done).header.revision
+    assert world.local.clock.now() - began < RESERVATION_TIMEOUT // 2

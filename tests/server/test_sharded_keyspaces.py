@@ -354,7 +354,9 @@ def test_transactions_need_the_permissions_for_all_that_they_read_and_write(worl
     ):
         commit = etcd.CommitRequest(revision=1, request=b"%016d" % number, reads=seen, writes=written)
         reserve = etcd.ReserveRequest(request=b"%016d" % number, reads=seen, writes=[each["key"] for each in written])
-        for path, request in ((COMMIT, commit), (RESERVE, reserve)):
+        queued = etcd.ReserveRequest(without_locks=True)
+        queued.MergeFrom(reserve)
+        for path, request in ((COMMIT, commit), (RESERVE, queued), (RESERVE, reserve)):
             assert (world.sharded(path, request, token=ann) == DENIED) == (outside in seen + written)
     delete = {"key": b"k", "range_end": b"q", "delete": True}
     assert world.sharded(COMMIT, etcd.CommitRequest(request=REQUEST_ID, writes=[delete]), token=ann) == DENIED

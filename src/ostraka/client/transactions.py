@@ -46,10 +46,10 @@ UNCOMMITTED: Final = (1 << 62) - 1
 """The revision of a transaction's own writes in its reads, until it commits. It is greater than all others."""
 
 MAX_ATTEMPTS: Final = 50  # Maximum number of executions of a function with `transactional`.
-RESERVE_AFTER: Final = 4  # Conflicts after which keys are reserved in a sharded keyspace. In the default one: 1.
-FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds before the second execution. It doubles for each further one.
+RESERVE_AFTER: Final = 4  # Conflicts after which a reservation in a sharded keyspace also locks its keys.
+FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds of a pause, if reservations fail. It doubles with each conflict.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
-MAX_RESERVING: Final = 16  # Transactions of one client that await or hold a reservation in the default keyspace.
+MAX_RESERVING: Final = 16  # Transactions of one client that await or hold a reservation.
 SLOT_TIMEOUT: Final = 4.0  # Seconds after which members have ended a reservation: two to await it, and two to hold it.
 
 MAX_CONCURRENT_READS: Final = 1000
@@ -87,6 +87,8 @@ class Attempts:
             raise Conflict(
                 f"{conflict}; all {MAX_ATTEMPTS} attempts had a conflict, and nothing was written"
             ) from conflict
+        if self.failed == 1 or (self.last_commit is not None and self.last_commit.reservation):
+            return 0.0  # The next attempt waits for its reservation.
         return random.uniform(0, min(FIRST_RETRY_PAUSE * 2 ** (self.failed - 1), MAX_RETRY_PAUSE))
 
 
@@ -183,9 +185,7 @@ class AsyncTransaction(AsyncBasicKV):
         if self._open is not None:
             raise NotExecuted("a transaction can be used only once: create a new one with transaction()")
         self._open = True
-        if self._attempts.last_commit is not None and self._attempts.failed >= (
-            RESERVE_AFTER if self._is_sharded else 1
-        ):
+        if self._attempts.last_commit is not None and self._attempts.failed:
             await self._reserve(self._attempts.last_commit)
         return self
 
@@ -251,13 +251,13 @@ class AsyncTransaction(AsyncBasicKV):
 
     async def _reserve(self, last: Any) -> None:
         """Wait for the keys that the last attempt has read and written, so that this one has no conflict."""
-        if not self._is_sharded:
-            await self._sessions.slots.acquire(self._attempts)
+        await self._sessions.slots.acquire(self._attempts)
         request = etcd.ReserveRequest(
             first_revision=last.first_revision,
             request=last.request,
             reads=last.reads,
             writes=[write.key for write in last.writes],
+            without_locks=self._attempts.failed < RESERVE_AFTER,
         )
         self._reservation = 0 if self._is_sharded else 1  # The commit ends it, even if this call gets no reply.
         with suppress(NotExecuted, OutcomeUnknown):  # Without the keys, this attempt works like the ones before.

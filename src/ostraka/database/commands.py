@@ -485,9 +485,9 @@ class CommitTransaction(Command, frozen=True, tag=81):
 
 
 class ReserveKeys(Command, frozen=True, tag=82):
-    """Tell all members the keys of a transaction that had a conflict: see `server.kv.reservations`. Since version 12.
+    """Tell all members the keys of a transaction that had a conflict: see `node.keyspaces.reservations`.
 
-    It changes no state.
+    It changes no state. In a ledger, one without keys ends the reservation. Since version 12.
     """
 
     id: Annotated[bytes, msgspec.Meta(max_length=16)]

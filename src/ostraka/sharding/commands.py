@@ -26,6 +26,7 @@ from ostraka.database.commands import (
     Put,
     Range,
     Reply,
+    ReserveKeys,
     Response,
     Txn,
     TxnDone,
@@ -647,7 +648,7 @@ _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
 _DecisionCommand = Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
-_LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve
+_LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve | ReserveKeys
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _LedgerReply = Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
 _LockReply = Prepared | BatchPrepared | Executed | Reserved

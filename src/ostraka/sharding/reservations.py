@@ -5,6 +5,8 @@ shorter ones. If it has a reservation, younger transactions wait for it, for up 
 
 A reservation is an attempt of the transaction that never ends. Others treat it like one whose coordinator has crashed,
 so they remove it if the client does not commit.
+
+After its first conflicts, a transaction only waits in order, without locks: see `node.keyspaces.reservations`.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.commands import ReserveKeys
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
@@ -23,6 +26,9 @@ from ostraka.sharding.reads import fresh_snapshot, snapshot_since
 from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.routing import parts_by_owner
 from ostraka.sharding.steps import Start, Together, Work
+
+WITHOUT_LOCKS: Final = 1 << 62
+"""The number of each reservation without locks."""
 
 _numbers: Final = Struct(">QQ").unpack
 
@@ -81,6 +87,18 @@ def end_and_commit(
         yield from coordinator.end_reservation(request)
         raise
     yield from coordinator.end_reservation(request)
+    return done
+
+
+def commit_and_end(ledger: GroupId, request: bytes, commit: Work[Committed]) -> Work[Committed]:
+    """Commit a transaction, and then end its reservation without locks."""
+    end = propose(ledger, ReserveKeys(request, 0, (), ()))
+    try:
+        done = yield from commit
+    except OstrakaError as error:
+        yield Start(end)
+        raise error
+    yield Start(end)
     return done
 
 

@@ -20,9 +20,9 @@ def reserve_of(ask: Any) -> ReserveKeys:
     return ReserveKeys(ask.request, ask.first_revision, _reads_of(ask), tuple(ask.writes))
 
 
-def reserve_response(packer: Packer) -> bytes:
-    """The `ReserveResponse`. Its revision is 0, so that the transaction reads the newest one."""
-    return packer.header(0) + bytes(etcd.ReserveResponse(reservation=1).SerializeToString())
+def reserve_response(packer: Packer, revision: int = 0, reservation: int = 1) -> bytes:
+    """The `ReserveResponse`. The transaction will read at this revision; 0: at the newest one."""
+    return packer.header(revision) + bytes(etcd.ReserveResponse(reservation=reservation).SerializeToString())
 
 
 def _reads_of(ask: Any) -> tuple[tuple[bytes, bytes], ...]:

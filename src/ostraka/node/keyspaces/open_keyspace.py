@@ -17,6 +17,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
 from ostraka.sharding.commands import (
     ABORTED,
@@ -64,6 +65,8 @@ class OpenKeyspace:
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
         )
         self._runner: Final = StepRunner(host, self.groups, timeout)
+        self.version: Final = version
+        self.reservations: Final = Reservations(host.clock)
         self._is_tidying = False
         self.is_deleted = False
         self.on_deleted: Final[list[Callable[[], None]]] = []
@@ -74,6 +77,7 @@ class OpenKeyspace:
         """Use a replica that this node has opened. It may still be empty."""
         self.groups[group.id] = group
         group.observers.append(self._applied)
+        group.notice_observers.append(self.reservations.applied)
 
     def remove_replica(self, group: GroupId) -> None:
         """Stop using a local replica. Call this before the replica ends."""

@@ -37,10 +37,10 @@ from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Request
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.ranges import RangeReader, has_unread_reply, note_long_reply
-from ostraka.server.kv.reservations import Reservations
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.member import Member, ServedBy

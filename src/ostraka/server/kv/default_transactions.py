@@ -7,11 +7,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import CommitDone, CommitTransaction, Failure, HasTransactions, ReserveKeys
+from ostraka.database.commands import CommitDone, CommitTransaction, Failure, HasTransactions, ReadStatus, ReserveKeys
 from ostraka.database.commits import needs_space
 from ostraka.database.error_messages import NO_TRANSACTIONS_YET
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.default import propose_write, request_of
-from ostraka.server.kv.reservations import Reservations
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute
 from ostraka.server.rpc.member import Member
@@ -56,7 +56,7 @@ class DefaultTransactions:
         if isinstance(done, Failure):
             return done
         yield Wait(partial(self._reservations.when_granted, command), has_timeout=False)
-        return reserve_response(self._member.packer)
+        return reserve_response(self._member.packer, self._member.read(ReadStatus()).revision)
 
     def _require_version(self) -> None:
         """Refuse at once, with an error that clients retry. After a wait here, they could not know the outcome."""

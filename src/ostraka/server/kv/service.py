@@ -13,10 +13,10 @@ from ostraka.database.error_messages import EMPTY_KEY, TOO_MANY_OPERATIONS
 from ostraka.database.etcd_enums import SortOrder
 from ostraka.database.mvcc import is_filtered, range_error
 from ostraka.database.txn import has_puts, is_read_only, txn_error
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.default import DefaultKV
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, parse_read
 from ostraka.server.kv.levels import read_served_by
-from ostraka.server.kv.reservations import Reservations
 from ostraka.server.kv.sharded import ShardedKV
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy

@@ -6,30 +6,32 @@ transaction before its `Commit`. A stream of `Run` takes the requests of both me
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final, cast
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import DeleteRange, Range, Txn
-from ostraka.database.error_messages import EMPTY_KEY
+from ostraka.database.commands import VERSION_12, DeleteRange, Range, ReserveKeys, Txn
+from ostraka.database.error_messages import EMPTY_KEY, NO_TRANSACTIONS_YET
 from ostraka.errors import OutcomeUnknown
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.default_transactions import DefaultTransactions
-from ostraka.server.kv.reservations import Reservations
 from ostraka.server.kv.sharded import coordinate, packer_of
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps, Wait
 from ostraka.sharding.commands import ExecutedBefore, KeyRange, Write
 from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request
-from ostraka.sharding.reservations import Reservation, end_and_commit, reserve
+from ostraka.sharding.reads import snapshot_since
+from ostraka.sharding.recovery import propose
+from ostraka.sharding.reservations import WITHOUT_LOCKS, Reservation, commit_and_end, end_and_commit, reserve
 from ostraka.sharding.steps import Work
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
-from ostraka.translation.transactions import commit_of, reserve_of
+from ostraka.translation.transactions import commit_of, reserve_of, reserve_response
 from ostraka.transport.http2.batches import BatchHandler
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
@@ -101,6 +103,8 @@ class Transactions:
         ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
         _check_commit(ask)
         _check_keys(ask.reads, ask.writes)
+        if ask.reservation == WITHOUT_LOCKS and rpc.sharded.version() < VERSION_12:
+            return NO_TRANSACTIONS_YET
         if 0 < ask.revision < rpc.sharded.first_revision:
             return EARLIER_KEYSPACE
         if self.member.full_members or self.member.quota:
@@ -119,6 +123,8 @@ class Transactions:
         _check_keys(reads, writes)
         if rpc.keyspace is None:
             return self._default.reserve(rpc, reserve_of(ask))
+        if ask.without_locks:
+            return _wait_in_order(rpc, reserve_of(ask), partial(_needs, reads, writes))
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Reservation]:
@@ -126,6 +132,19 @@ class Transactions:
             return permitted_before(coordinator.ledger, version, reserving)
 
         return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
+
+
+def _wait_in_order(rpc: Rpc, command: ReserveKeys, needs: Callable[[], Txn]) -> Steps[Result]:
+    """Answer a reservation without locks when it is granted. Only the nodes of the ledger know these reservations."""
+    keyspace, ledger = rpc.sharded, rpc.sharded.coordinator.ledger
+    if ledger not in keyspace.groups or keyspace.version() < VERSION_12:
+        return reserve_response(packer_of(rpc), reservation=0)
+    refusal = yield from coordinate(rpc, needs, lambda _: propose(ledger, command), lambda packer, done: b"")
+    if refusal:
+        return refusal
+    yield Wait(partial(keyspace.reservations.when_granted, command), has_timeout=False)
+    snapshot = yield Coordinate(snapshot_since(ledger, 0))
+    return reserve_response(packer_of(rpc), snapshot.timestamp, WITHOUT_LOCKS)
 
 
 def _check_commit(ask: Any) -> None:
@@ -172,7 +191,9 @@ def _commit_work(coordinator: Coordinator, ask: CommitFields, version: int) -> W
     work = coordinator.commit(
         ask.revision, ask.reads, ask.writes, ask.request, ask.first_revision, bool(ask.reservation)
     )
-    if ask.reservation:
+    if ask.reservation == WITHOUT_LOCKS:
+        work = commit_and_end(coordinator.ledger, ask.request, work)
+    elif ask.reservation:
         work = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, work)
     return permitted(coordinator.ledger, version, work)
 
@@ -326,4 +347,4 @@ def _response(packer: Packer, done: Committed) -> bytes:
 
 
 def _reserve_response(packer: Packer, held: Reservation) -> bytes:
-    return packer.header(held.snapshot) + bytes(etcd.ReserveResponse(reservation=held.start).SerializeToString())
+    return reserve_response(packer, held.snapshot, held.start)

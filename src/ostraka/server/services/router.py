@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ostraka.model.signing import ATTESTED_BY
-from ostraka.server.kv.reservations import Reservations
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL

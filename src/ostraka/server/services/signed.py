@@ -22,7 +22,7 @@ from ostraka.errors import PermissionDenied
 from ostraka.model.requests import Request
 from ostraka.model.signing import Transcript, reply_to_sign
 from ostraka.node.group import propose_signed
-from ostraka.server.kv.reservations import Reservations
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods

@@ -22,7 +22,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.database.commands import Code, Failure, Reply
+from ostraka.database.commands import Code, Failure, Reply, ReserveKeys
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index
 from ostraka.model.machine import Table
@@ -411,6 +411,7 @@ class LedgerShard(GroupMachine):
             **self._shard.commands,
             PrepareAndDecide: self._prepare_and_decide,
             DecideBatch: self._decide_batch,
+            ReserveKeys: self._notify,
         }
 
     def begin(self, entry: Entry) -> None:

@@ -14,7 +14,7 @@ from ostraka.database.machine import UNDECODABLE
 from ostraka.model.ids import ClusterTime, Index
 from ostraka.model.machine import Change, Outcome, Table
 from ostraka.model.requests import Entry, unpack
-from ostraka.sharding.commands import Timestamp, TxnId, decode_command, encode
+from ostraka.sharding.commands import Done, Timestamp, TxnId, decode_command, encode
 
 OLD_ROWS_PER_ENTRY: Final = 100
 """Maximum number of old rows of one kind that each entry deletes, besides two for each new row."""
@@ -54,6 +54,7 @@ class GroupMachine(ABC):
         self._index: Index = 0  # The index of the present entry.
         self._now: ClusterTime = 0  # The cluster time of the present entry.
         self._changes: list[Change] = []
+        self._notices: list[Command] = []
         self.load(table)
 
     def load(self, table: Table) -> None:
@@ -85,7 +86,13 @@ class GroupMachine(ABC):
             except UNDECODABLE:
                 requests = ()
             replies.append([self._execute_payload(request.payload) for request in requests])
-        return Outcome(replies, self.save())
+        notices, self._notices = self._notices, []
+        return Outcome(replies, self.save(), False, notices)
+
+    def _notify(self, command: Command) -> Reply:
+        """Pass a command to the nodes with a replica. It changes no state."""
+        self._notices.append(command)
+        return Done()
 
     def begin(self, entry: Entry) -> None:
         """Prepare for the commands of this entry."""

@@ -1,11 +1,11 @@
-"""Reservations in the default keyspace: transactions that had a conflict wait in order for their keys.
+"""Reservations: transactions that had a conflict wait in order for their keys.
 
-Each member learns all reservations from the log. It answers a reservation when no rival holds or awaits its keys before
-it. It delays its clients' writes to keys that a holder reads. Reservations are no replicated state, and a member may
-lose them: they only prevent conflicts, since each commit is validated.
+Each member learns all reservations from the log of the default group, or of a ledger. It grants the oldest one whose
+keys no rival holds. So a younger one may pass a rival that waits for other keys, but only a few times. Reservations are
+no replicated state, and a member may lose them: they only prevent conflicts, since each commit is validated.
 
-A write that was proposed before its member knew a reservation can still cause a conflict. Then the holder keeps the
-reservation for its next attempt.
+In the default keyspace, a member also delays its clients' writes to keys that a holder reads. An earlier write can
+still cause a conflict. Then the holder keeps the reservation for its next attempt.
 
 Evidence: tests/server/test_reservations.py. Reasons: docs/decisions/0027-transactions-in-one-group.md.
 """
@@ -27,6 +27,7 @@ from ostraka.node.clock import Clock
 
 RESERVATION_TIMEOUT: Final[Duration] = 2 * SECOND  # Maximum time to await a reservation, and again to hold it.
 MAX_RESERVATIONS: Final = 256  # Further transactions run without one.
+MAX_PASSES: Final = 16  # Younger rivals that may go first. With none, most keys would be idle behind a few waiters.
 MAX_RANGES: Final = 256  # Above this number of keys and ranges, neighbours are joined with all keys between them.
 MAX_KEY_BYTES: Final = 256  # A longer key stands for all keys with the same beginning.
 
@@ -64,8 +65,12 @@ class _Reservation:
         self.reads = self.writes = _Keys(())
         self.rivals: Final[dict[_Reservation, None]] = {}  # One of two rivals writes what the other reads.
         self.is_held = False
+        self.passes = 0  # The number of younger rivals that went first.
         self.deadline: Instant = 0
         self.waiting: list[Callable[[], None]] = []  # Called when it is granted, or when it ends.
+
+    def blocks(self, rival: _Reservation) -> bool:
+        return self.is_held or (self.passes >= MAX_PASSES and self.age < rival.age)
 
 
 class Reservations:
@@ -74,15 +79,19 @@ class Reservations:
     def __init__(self, clock: Clock) -> None:
         self._clock: Final = clock
         self.by_id: Final[dict[bytes, _Reservation]] = {}
+        self._unblocked: Final[dict[_Reservation, None]] = {}  # They are new, or a rival has ended.
         self._has_timer = False
 
     def applied(self, entry: Entry, outcome: Outcome) -> None:
         """Begin and end the reservations of a log entry."""
         for notice in outcome.notices:
-            if isinstance(notice, ReserveKeys):
+            if isinstance(notice, ReserveKeys) and (notice.reads or notice.writes):
                 self._reserve(notice)
+            elif isinstance(notice, ReserveKeys) and notice.id in self.by_id:
+                self._end(self.by_id[notice.id])
             elif isinstance(notice, CommitTransaction) and notice.reservation in self.by_id:
                 self._end(self.by_id[notice.reservation])
+        self._grant()
 
     def when_granted(self, command: ReserveKeys, answer: Callable[[], None]) -> None:
         """Call `answer` when an applied reservation is granted, or has ended."""
@@ -124,14 +133,16 @@ class Reservations:
         for other in self.by_id.values():
             if other is not new and (new.writes.overlaps(other.reads) or other.writes.overlaps(new.reads)):
                 new.rivals[other] = other.rivals[new] = None
-        self._grant_if_first(new)
+        self._unblocked[new] = None
 
-    def _grant_if_first(self, reservation: _Reservation) -> None:
-        if not reservation.is_held and not any(
-            each.is_held or each.age < reservation.age for each in reservation.rivals
-        ):
-            reservation.is_held, reservation.deadline = True, self._clock.now() + RESERVATION_TIMEOUT
-            self._wake(reservation)
+    def _grant(self) -> None:
+        for reservation in sorted(self._unblocked, key=lambda each: each.age):
+            if not reservation.is_held and not any(each.blocks(reservation) for each in reservation.rivals):
+                reservation.is_held, reservation.deadline = True, self._clock.now() + RESERVATION_TIMEOUT
+                for rival in reservation.rivals:
+                    rival.passes += rival.age < reservation.age
+                self._wake(reservation)
+        self._unblocked.clear()
 
     def _end(self, reservation: _Reservation) -> None:
         del self.by_id[reservation.id]
@@ -139,7 +150,8 @@ class Reservations:
         self._wake(reservation)
         for rival in reservation.rivals:
             del rival.rivals[reservation]
-            self._grant_if_first(rival)
+        self._unblocked.pop(reservation, None)
+        self._unblocked.update(reservation.rivals)
 
     def _wake(self, reservation: _Reservation) -> None:
         for callback in reservation.waiting:
@@ -156,6 +168,7 @@ class Reservations:
         for reservation in list(self.by_id.values()):
             if reservation.deadline <= self._clock.now():
                 self._end(reservation)
+        self._grant()
         self._set_timer()
 
 

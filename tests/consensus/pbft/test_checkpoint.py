@@ -125,6 +125,20 @@ def test_a_state_is_pulled_by_its_certificate_and_installed_once_that_is_durable
     assert lone.replica.executed == lone.replica.low == 8
 
 
+def test_a_deposed_primary_proposes_nothing_below_the_state_that_it_has_pulled() -> None:
+    lone = Lone(1)
+    lone.do()
+    lone.save()
+    meta = SnapshotMeta(1, 8, 8, FOUR, b"root")
+    lone.receive(3, SnapshotOffer((Certified(meta, stable(meta)),), held=8))
+    lone.do(SnapshotFetched(meta, True))
+    lone.save()
+    lone.do(SnapshotInstalled(meta))
+    lone.propose(1)
+    lone.wait(20)
+    assert max(index for index, _ in lone.replica.log.after(8)) == 9
+
+
 def test_after_a_lie_another_source_comes_first() -> None:
     lone = Lone()
     meta = SnapshotMeta(0, 8, 8, FOUR, b"root")

@@ -17,6 +17,7 @@ from ostraka.model.requests import Batch, Entry, Kind
 
 def propose_due(replica: Replica, role: Primary) -> None:
     """Propose waiting batches within the window. (§4.2: "between a low water mark and a high")"""
+    role.next = max(role.next, replica.executed + 1)  # A deposed primary may have caught up with a later view.
     while role.next <= replica.high and not role.last:
         if reconfiguration.propose(replica, role):
             continue

@@ -6,8 +6,9 @@ STAMP := .venv/.installed
 RUNNABLE := .venv/.runnable
 COMPILED := build/compiled
 ETCD := build/etcd
+PEERS := build/peers
 
-.PHONY: install demo test test-lowest check check-python check-js check-go fix bench soak mutants etcd compiled test-compiled wheels test-wheels test-conda site pictures clean
+.PHONY: install demo test test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda site pictures clean
 
 install: $(STAMP)
 
@@ -87,6 +88,15 @@ bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/consistency.py --rounds 3 --seconds 1
 	$(COMPILED)/bin/python benchmarks/buckets.py --rounds 2 --seconds 1
 	$(COMPILED)/bin/python benchmarks/clients.py --server ostraka --rounds 3 --seconds 0.5
+	benchmarks/peers/build.sh $(PEERS)
+	$(RUN_PEERS) -rows '^put (1|256)$$|hot' bench
+	$(RUN_PEERS) -systems ostraka,etcd,floor tail
+
+RUN_PEERS := $(PEERS)/bin/peers -dir $(PEERS) -ostraka $(COMPILED)/bin/ostraka -etcd $(ETCD)/etcd
+
+# Installs ZooKeeper, NATS and dragonboat for `make bench`. It needs Go, Java and Maven.
+peers:
+	benchmarks/peers/build.sh $(PEERS) --install
 
 # The differential test's million requests take about half an hour on two cores that are free.
 soak: install

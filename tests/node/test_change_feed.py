@@ -241,7 +241,7 @@ def test_an_undecided_transaction_delays_no_other_and_a_committed_one_all_later_
 def test_all_members_publish_the_same_changes_also_after_a_partition(seed):
     dice = random.Random(seed)
     cluster = Cluster()
-    cluster.create()
+    cluster.create(data_groups=2)
     feeds = [Feed(cluster.loop, node.keyspaces.get("orders").groups) for node in cluster.nodes.values()]
     cut_off = cluster.nodes[dice.choice([1, 2, 3])]
     for number in range(45):

@@ -30,6 +30,7 @@ def world(monkeypatch):
     orders = SimpleNamespace(
         keyspace=SimpleNamespace(name="orders", ledger=2),
         coordinator=SimpleNamespace(complete_snapshot=lambda: None),
+        holds=lambda snapshot: True,
         run=lambda work, done: done(SimpleNamespace(timestamp=7), None),
     )
     host = SimpleNamespace(
@@ -71,7 +72,7 @@ def test_a_deleted_keyspace_does_not_prevent_the_backups_of_the_others(world):
 
     world.keyspaces["deleted"] = orders
     world.keyspaces["last"] = SimpleNamespace(
-        keyspace=orders.keyspace, coordinator=orders.coordinator, run=delete_another
+        keyspace=orders.keyspace, coordinator=orders.coordinator, holds=orders.holds, run=delete_another
     )
     world.backups.start()
     assert not world.results, "orders has a backup"

@@ -5,12 +5,13 @@ from __future__ import annotations
 import random
 
 from ostraka.consensus.raft import RAFT
-from ostraka.database.commands import Keyspace
+from ostraka.database.commands import COMMAND_VERSION, Keyspace
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.routes import Routes
 from ostraka.node.keyspaces.sharded import machines
 from ostraka.node.keyspaces.step_runner import StepRunner
 from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
@@ -47,7 +48,10 @@ class LocalKeyspace:
             for group, machine in machines(KEYSPACE).items()
         }
         self.host.start()
-        self.runner = StepRunner(self.host, self.groups, 5 * SECOND)
+        routes = Routes(self.host, LEDGER, 5 * SECOND, lambda: COMMAND_VERSION, lambda _: ())
+        for group in self.groups.values():
+            routes.to(group.id).add_replica(group)
+        self.runner = StepRunner(routes)
         self.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 1)
         self.syncs = 0
         self.advance(3 * SECOND)  # Elect leaders.

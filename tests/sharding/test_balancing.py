@@ -61,10 +61,6 @@ def test_a_loaded_group_gives_half_of_its_keys_to_the_other(monkeypatch: pytest.
     monkeypatch.setattr(balancing, "SAMPLE_INTERVAL", 1)
     monkeypatch.setattr(balancing, "MIN_WRITTEN", 1000)
     keyspace = LocalKeyspace()
-    for group in (LEFT, RIGHT):
-        keyspace.groups[group].observers.append(
-            lambda entry, outcome: keyspace.coordinator.balancer.observe(outcome.changes)
-        )
     keys = [b"a%02d" % number for number in range(20)]
     for _ in range(25):
         keyspace.finish(*[keyspace.start(keyspace.coordinator.execute(Put(key, bytes(100)))) for key in keys])

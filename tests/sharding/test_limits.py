@@ -215,9 +215,9 @@ def test_a_deletion_does_not_hold_all_deleted_values(monkeypatch):
 
 
 def test_the_samples_of_long_keys_are_short():
-    balancer = balancing.Balancer(LEDGER, (LEDGER, RIGHT))
+    sampler = balancing.Sampler(0)
     changes = ([Change(1, b"%d" % number + LARGE, None, None)] for number in range(1600))
-    assert peak_of(lambda: [balancer.observe(each) for each in changes])[1] < 1_000_000
+    assert peak_of(lambda: [sampler.observe(each) for each in changes])[1] < 1_000_000
 
 
 # ---- Ranges ----------------------------------------------------------------------------------------------------------

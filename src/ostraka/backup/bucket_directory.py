@@ -10,35 +10,20 @@ import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, BinaryIO
 
 import msgspec
 
 from ostraka.api import etcd
+from ostraka.backup import bucket_file
 from ostraka.backup.directory import BackupDirectory
 from ostraka.backup.low_priority import lower_priority
+from ostraka.backup.pages import received_pages
 from ostraka.errors import StorageError
-
-REQUEST: Final = b"\n"
-"""The output that asks the server for the next page."""
-
-
-def framed(page: bytes) -> bytes:
-    """A page as the process reads it: a `BucketScanResponse`; empty: there are no more."""
-    return len(page).to_bytes(4, "big") + page
 
 
 def _pages(source: BinaryIO, requests: BinaryIO) -> Iterator[Any]:
-    while True:
-        requests.write(REQUEST)
-        requests.flush()
-        size = source.read(4)
-        page = source.read(int.from_bytes(size, "big"))
-        if len(size) < 4 or len(page) < int.from_bytes(size, "big"):
-            raise StorageError("the server ended before it had read the whole bucket")
-        if not page:
-            return
-        yield etcd.BucketScanResponse.FromString(page)
+    return map(etcd.BucketScanResponse.FromString, received_pages(source, requests, "bucket"))
 
 
 def main() -> int:
@@ -47,9 +32,6 @@ def main() -> int:
     Arguments: backup directory, member name, interval in seconds, number of backups to keep, and the `Bucket` message
     in hexadecimal digits.
     """
-    # The server imports this module, too, but does not need `bucket_file`, which takes half a megabyte of memory.
-    from ostraka.backup import bucket_file
-
     lower_priority()
     path, member, seconds, keep, settings = sys.argv[1:]
     bucket = etcd.Bucket.FromString(bytes.fromhex(settings))

@@ -21,8 +21,8 @@ from urllib.parse import quote
 import msgspec
 
 from ostraka.backup.bbolt import size_of
-from ostraka.backup.export import backup, read_state, with_digest
-from ostraka.backup.export_keyspace import KeyspaceState, tables_in
+from ostraka.backup.export import backup, read_state
+from ostraka.backup.export_keyspace import keyspace_backup
 from ostraka.backup.low_priority import lower_priority
 from ostraka.errors import StorageError
 from ostraka.files import WholeFile
@@ -67,13 +67,12 @@ class BackupDirectory:
     def save_if_due(self, table: Path, now: datetime, ledger: GroupId = 0, timestamp: Timestamp = 0) -> BackupReport:
         """Save a backup of this table if the last one is old enough, and delete the oldest ones.
 
-        `ledger`, `timestamp`: for a sharded keyspace, as for `KeyspaceState`. Raises StorageError, OSError.
+        `ledger`, `timestamp`: for a sharded keyspace, as for `keyspace_backup`. Raises StorageError, OSError.
         """
 
         def make() -> tuple[str, Iterator[bytes]]:
-            if ledger:
-                keyspace = KeyspaceState(tables_in(table), ledger, timestamp)
-                return f"-{timestamp}", with_digest(keyspace.buckets)
+            if timestamp:
+                return f"-{timestamp}", keyspace_backup(table, ledger, timestamp)
             state = read_state(table)
             return f"-{state.database.revision}", backup(state)
 

@@ -3,15 +3,20 @@
 The history of the keyspace is spread over its data groups, and a group may have copies of ranges that belong to others.
 So the histories are merged, and each range is read from the group that owned it at the revision of the backup.
 
+A node that lacks replicas reads the keys from other nodes instead. Its backup has no older versions.
+
 Like `export`, this module runs in a separate process.
 """
 
 from __future__ import annotations
 
+import sqlite3
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +25,9 @@ import msgspec
 from ostraka.backup.bbolt import Buckets, Row
 from ostraka.backup.export import change_row, up_to, with_digest, write_out
 from ostraka.backup.low_priority import paced
+from ostraka.backup.pages import received_pages
 from ostraka.database import mvcc
+from ostraka.database.commands import KeyValue, encode
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
@@ -53,22 +60,14 @@ class KeyspaceState:
             raise StorageError("the keyspace was compacted while the backup began: try again")
 
     def buckets(self) -> Buckets:
-        compacted = self._compacted.to_bytes(8, "big") + b"_" + bytes(8)
-        meta = [(b"consistent_index", (1).to_bytes(8, "big"))]
-        if self._compacted:  # etcd completes an unfinished compaction when it starts.
-            meta.append((b"scheduledCompactRev", compacted))
-        meta.append((b"term", (1).to_bytes(8, "big")))
         changes = merge(*[self._changes(group) for group in sorted(set(self._owners))])
-        return (
-            *[(name, ()) for name in _BUCKETS],
-            (b"key", paced(up_to(self._timestamp, self._compacted, changes))),
-            *[(name, ()) for name in _LATER_BUCKETS],
-            (b"meta", meta),
-        )
+        return _buckets(self._timestamp, self._compacted, changes)
 
     def _compacted_in(self, group: GroupId) -> Timestamp:
         row = self._table(group).get(b"z")
-        return 0 if row is None else msgspec.msgpack.decode(row, type=ShardState).compacted
+        if row is None:
+            raise StorageError(f"this node has no state of the group {group} at the moment: try again")
+        return msgspec.msgpack.decode(row, type=ShardState).compacted
 
     def _changes(self, group: GroupId) -> Iterator[Row]:
         """The history of the ranges that this group owned."""
@@ -77,6 +76,56 @@ class KeyspaceState:
             pair = mvcc.decode_pair(row)
             if self._owners[bisect_right(self._starts, pair.key) - 1] == group:
                 yield change_row(name[1:], pair)
+
+
+class ReceivedKeys:
+    """The keys of a keyspace at a timestamp. A backup has them in the order of revisions, so a temporary file sorts."""
+
+    def __init__(self, pages: Iterable[bytes], timestamp: Timestamp) -> None:
+        """`pages`: encoded lists of pairs. Raises StorageError."""
+        self._timestamp: Final = timestamp
+        self._file: Final = sqlite3.connect("")  # The file has no name, so it vanishes with the process.
+        try:
+            self._file.execute("CREATE TABLE pairs (revision INTEGER, pair BLOB)")
+            for page in pages:
+                pairs = msgspec.msgpack.decode(page, type=list[KeyValue])
+                self._file.executemany(
+                    "INSERT INTO pairs VALUES (?, ?)", [(each.mod_revision, encode(each)) for each in pairs]
+                )
+            self._file.execute("CREATE INDEX by_revision ON pairs (revision)")
+        except sqlite3.Error as error:
+            raise StorageError(f"no temporary copy of the keys: {error}; set TMPDIR to a directory with room") from None
+
+    def buckets(self) -> Buckets:
+        return _buckets(self._timestamp, self._timestamp, self._changes())
+
+    def _changes(self) -> Iterator[Row]:
+        decode = msgspec.msgpack.Decoder(KeyValue).decode
+        for revision, rows in groupby(
+            self._file.execute("SELECT * FROM pairs ORDER BY revision, rowid"), itemgetter(0)
+        ):
+            for sub, (_, pair) in enumerate(rows):
+                yield change_row(mvcc.encode_change_id(revision, sub), decode(pair))
+
+
+def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row]) -> Buckets:
+    meta = [(b"consistent_index", (1).to_bytes(8, "big"))]
+    if compacted:  # etcd completes an unfinished compaction when it starts.
+        meta.append((b"scheduledCompactRev", compacted.to_bytes(8, "big") + b"_" + bytes(8)))
+    meta.append((b"term", (1).to_bytes(8, "big")))
+    return (
+        *[(name, ()) for name in _BUCKETS],
+        (b"key", paced(up_to(timestamp, compacted, changes))),
+        *[(name, ()) for name in _LATER_BUCKETS],
+        (b"meta", meta),
+    )
+
+
+def keyspace_backup(directory: Path, ledger: GroupId, timestamp: Timestamp) -> Iterator[bytes]:
+    """A backup from the table in this directory. `ledger` 0: from the standard input. Raises StorageError."""
+    if ledger:
+        return with_digest(KeyspaceState(tables_in(directory), ledger, timestamp).buckets)
+    return with_digest(ReceivedKeys(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets)
 
 
 def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
@@ -88,7 +137,7 @@ def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
 def main() -> int:
     """Write the backup of a keyspace to the standard output. Arguments: the table's directory, ledger, timestamp."""
     directory, ledger, timestamp = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-    return write_out(lambda: with_digest(KeyspaceState(tables_in(directory), ledger, timestamp).buckets))
+    return write_out(lambda: keyspace_backup(directory, ledger, timestamp))
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ import msgspec
 from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
+from ostraka.node.calls import PeerCalls
 from ostraka.node.driver import Driver
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
@@ -40,6 +41,7 @@ class Links:
         self.probation: Probation | None = None  # Frames of other members are dropped until the probation ends.
         self.check_disk: CheckDisk = lambda member, disk, answer: None
         self.on_usage: Callable[[NodeId, wire.Usage], None] = lambda node, usage: None  # Set by `Reports`.
+        self.calls: Final = PeerCalls(host, self.need)
         self._host: Final = host
         self._identity: Final = identity
         self._groups: Final = groups
@@ -78,10 +80,12 @@ class Links:
         self._host.connected.add(peer)
         self._rollbacks.testify(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))
+        self.calls.link_up(peer)
 
     def link_down(self, peer: NodeId, refused: bool = False) -> None:
         self._host.connected.discard(peer)
         self._add_event_to_all(partial(events.LinkDown, peer, refused))
+        self.calls.link_down(peer)
 
     def _add_event_to_all(self, make: Callable[[], events.Event]) -> None:
         if not self._host.stopped:
@@ -93,6 +97,9 @@ class Links:
             return
         try:
             said = wire.decode_frame(frame)
+            if isinstance(said, (wire.Calls, wire.Answers)):
+                self.calls.received(sender, said)
+                return
             if self.probation is not None and not self._ends_probation(self.probation, sender, said):
                 return
             driver = self._host.drivers.get(said.group)

@@ -1,7 +1,9 @@
 """Balancing: key ranges are split, moved and merged, so that all data groups get similar amounts of written data.
 
-Each node samples the changes that it applies. The node that leads the ledger decides by its own samples, so these need
-not be the same on all nodes. A wrong decision causes a useless move, but no wrong result.
+Each replica samples the changes that it applies. The node that leads the ledger asks one replica of each group, so the
+samples need not be the same on all nodes. A wrong decision causes a useless move, but no wrong result.
+
+While there are few writes, groups that had no range get their share of the stored data.
 """
 
 from __future__ import annotations
@@ -12,21 +14,30 @@ from collections.abc import Sequence
 from typing import Final
 
 from ostraka.database.commands import Command
-from ostraka.model.ids import GroupId
+from ostraka.model.ids import SECOND, Duration, GroupId, Instant
 from ostraka.model.machine import Change
-from ostraka.sharding.commands import BeginMove, Merge, OwnedRange, Snapshot, Split
+from ostraka.sharding.commands import BeginMove, GroupLoad, Merge, OwnedRange, ReadLoad, Snapshot, Split
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.steps import Ask, Work, all_of, ask
 
 SAMPLE_INTERVAL: Final = 16
 """Number of changes from one sample to the next."""
-MAX_SAMPLES: Final = 4096
-"""Maximum number of samples in memory. The oldest ones are dropped."""
+MAX_SAMPLES: Final = 1024
+"""Maximum number of samples of one group. The oldest ones are dropped."""
 MAX_SAMPLE_BYTES: Final = 1 << 10
 """Maximum length of a sample. Only the beginning of a longer key is kept, so no split key is longer."""
 ROUNDS_PER_DECISION: Final = 10
 """Number of rounds from one decision to the next, so that the samples show the effect of the last decision."""
+SAMPLE_PERIOD: Final[Duration] = 20 * SECOND
+"""Samples stand for the writes of at most this time, also if nobody has asked for them for long."""
+STORED_SAMPLES: Final = 128
+"""Number of samples of the keys that a group stores."""
+MIN_STORED = 8 << 20
+"""Minimum size in bytes of a keyspace whose ranges are moved because of their size."""
+FILLED_SHARE: Final = 0.6
+"""A group that had no range gets ranges until it stores this share of the average."""
 MIN_WRITTEN: Final = 1 << 20
 """Minimum number of bytes written between two decisions. Below it, no range is moved."""
 MAX_RANGE_BYTES: Final = 64 << 20
@@ -37,16 +48,13 @@ TOLERANCE: Final = 1.25
 """Maximum ratio between the loads of the most and the least loaded group. Above it, a range is moved."""
 
 
-class Balancer:
-    """The balancing of one keyspace on one node."""
+class Sampler:
+    """Samples of the keys that one replica writes."""
 
-    def __init__(self, ledger: GroupId, data: Sequence[GroupId]) -> None:
-        self._ledger: Final = ledger
-        self._data: Final = data
+    def __init__(self, now: Instant) -> None:
         self._samples: Final = deque[tuple[bytes, int]](maxlen=MAX_SAMPLES)
         self._changes = 0
-        self._rounds = 0
-        self._written: Counter[bytes] = Counter()  # Bytes written to each range since its last split, by its first key.
+        self._since = now
 
     def observe(self, changes: Sequence[Change]) -> None:
         """Sample the changes of an applied log entry."""
@@ -54,24 +62,63 @@ class Balancer:
             self._changes += 1
             if self._changes % SAMPLE_INTERVAL == 0:
                 value = change.new.value if change.new else b""
-                self._samples.append((change.key[:MAX_SAMPLE_BYTES], SAMPLE_INTERVAL * (len(change.key) + len(value))))
+                self._samples.append((change.key[:MAX_SAMPLE_BYTES], len(change.key) + len(value)))
+
+    def take(self, now: Instant) -> list[tuple[bytes, int]]:
+        """The keys that were sampled since the last call, and the bytes that each stands for."""
+        changes = self._changes * SAMPLE_PERIOD // max(now - self._since, SAMPLE_PERIOD)
+        samples = [(key, size * changes // len(self._samples)) for key, size in self._samples]
+        self._samples.clear()
+        self._changes, self._since = self._changes % SAMPLE_INTERVAL, now
+        return samples
+
+
+class Balancer:
+    """The balancing of one keyspace on one node."""
+
+    def __init__(self, ledger: GroupId) -> None:
+        self._ledger: Final = ledger
+        self._rounds = 0
+        self._written: Counter[bytes] = Counter()  # Bytes written to each range since its last split, by its first key.
+        self._filling: set[GroupId] = set()  # Groups that had no range, and have less than their share.
 
     def run(self) -> Work[None]:
         """Run one round. Every tenth round proposes a change of the ranges if one is useful."""
         self._rounds += 1
-        if self._rounds % ROUNDS_PER_DECISION or len(self._data) < 2:
+        if self._rounds % ROUNDS_PER_DECISION:
             return
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
-        samples = sorted(self._samples)
-        self._samples.clear()
-        starts = [owned.start for owned in snapshot.ranges]
+        ranges, data = snapshot.ranges, list(snapshot.needed)
+        if len(data) < 2:
+            return
+        self._filling |= set(data) - {owned.owners[-1][1] for owned in ranges}
+        query = ReadLoad(STORED_SAMPLES if self._filling else 0)
+        loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
+        samples = sorted([sample for load in loads for sample in load.written])
+        starts = [owned.start for owned in ranges]
         for key, size in samples:
             self._written[starts[bisect_right(starts, key) - 1]] += size
-        command = next_change(snapshot.ranges, self._data, samples, self._written)
+        command = next_change(ranges, data, samples, self._written)
+        if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
+            command = self._fill(ranges, dict(zip(data, loads, strict=True)))
         if command is not None:
             if isinstance(command, Split):
                 del self._written[starts[bisect_right(starts, command.key) - 1]]
             yield from propose(self._ledger, command)
+
+    def _fill(self, ranges: Sequence[OwnedRange], loads: dict[GroupId, GroupLoad]) -> Command | None:
+        """The next change that evens out the stored data, until all groups that had no range have their share."""
+        samples: list[tuple[bytes, int]] = []
+        sizes: Counter[GroupId] = Counter()
+        for group, load in loads.items():
+            for key in load.stored:
+                if owner_of(ranges, key) == group:  # A group keeps a range for a while after it has left.
+                    samples.append((key, load.size // len(load.stored)))
+                    sizes[group] += samples[-1][1]
+        if sizes.total() < MIN_STORED:
+            return None
+        self._filling = {group for group in self._filling if sizes[group] < FILLED_SHARE * sizes.total() / len(loads)}
+        return next_change(ranges, list(loads), sorted(samples), Counter()) if self._filling else None
 
 
 def next_change(

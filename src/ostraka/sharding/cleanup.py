@@ -6,7 +6,6 @@ transactions that began before a safe point. After that, the ledger forgets the 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from ostraka.database.commands import CompactDone, Failure
@@ -29,7 +28,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import propose, recover_old
-from ostraka.sharding.steps import Ask, Together, Work
+from ostraka.sharding.steps import Ask, Together, Work, all_of, ask
 
 SWEEPS_PER_ROUND: Final = 20
 """Maximum number of commands in one round that remove compacted versions of a group. Each write removes some, too."""
@@ -38,17 +37,17 @@ SWEEPS_PER_ROUND: Final = 20
 class Cleanup:
     """The clean-up of one keyspace. Any node can run it at any time; one at a time is enough."""
 
-    def __init__(self, ledger: GroupId, data: Sequence[GroupId]) -> None:
+    def __init__(self, ledger: GroupId) -> None:
         self._ledger: Final = ledger
-        self._data: Final = data
         self._swept: Timestamp = 0  # The clock after the last sweep. A higher one shows new transactions.
         self._newest: Timestamp = 0  # No transaction has committed after this timestamp.
 
     def run(self) -> Work[None]:
-        """Run one round. An idle keyspace costs nothing, once all of its transactions are forgotten."""
-        yield Together(tuple([self._release_old_locks(group) for group in self._data]))
-        yield Together(tuple([_remove_compacted(group) for group in self._data]))
+        """Run one round. An idle keyspace writes nothing, once all of its transactions are forgotten."""
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        yield Together(tuple([self._release_old_locks(group) for group in snapshot.needed]))
+        yield Together(tuple([_remove_compacted(group) for group in snapshot.needed]))
+        snapshot = yield Ask(self._ledger, READ_CLOCK)
         if snapshot.timestamp != self._swept:
             self._newest = snapshot.timestamp
         if snapshot.forgotten > self._newest:
@@ -56,7 +55,7 @@ class Cleanup:
         self._swept = snapshot.timestamp + 1
         reply = yield from propose(self._ledger, Sweep())
         if isinstance(reply, Swept) and reply.floor > snapshot.forgotten:
-            yield Together(tuple([self._raise_floor(group, reply.floor) for group in self._data]))
+            yield Together(tuple([self._raise_floor(group, reply.floor) for group in snapshot.needed]))
 
     def _release_old_locks(self, group: GroupId) -> Work[None]:
         """Release the locks of transactions that make no progress, since their coordinators have probably crashed."""
@@ -80,21 +79,18 @@ def _remove_compacted(group: GroupId) -> Work[None]:
         yield from propose(group, CompactHistory(held.compacted))
 
 
-def compact(ledger: GroupId, data: Sequence[GroupId], revision: int) -> Work[CompactDone | Failure]:
+def compact(ledger: GroupId, revision: int) -> Work[CompactDone | Failure]:
     """Compact the history below a revision in all groups: see `Coordinator.compact`."""
     snapshot = yield from fresh_snapshot(ledger)
-    compacted = snapshot.timestamp
-    for group in data:  # An earlier call may have reached only some of them.
-        held: HeldRanges = yield Ask(group, ListHeldRanges())
-        compacted = min(compacted, held.compacted)
+    owners = sorted({owned.owners[-1][1] for owned in snapshot.ranges})  # A new group may never have been compacted.
+    held: list[HeldRanges] = yield from all_of([ask(group, ListHeldRanges()) for group in owners])
+    compacted = min([each.compacted for each in held])  # An earlier call may have reached only some of them.
     if refused := revision_error(revision, snapshot.timestamp, compacted + 1):
         return refused
-    replies = yield Together(tuple([_compact_group(ledger, group, revision) for group in data]))
-    for reply in replies:
-        if isinstance(reply, NotExecuted):
-            raise OutcomeUnknown("the history may be compacted in only some groups: repeat the compaction") from reply
-        if isinstance(reply, Exception):
-            raise reply
+    try:
+        yield from all_of([_compact_group(ledger, group, revision) for group in snapshot.needed])
+    except NotExecuted as error:
+        raise OutcomeUnknown("the history may be compacted in only some groups: repeat the compaction") from error
     return CompactDone(snapshot.timestamp)
 
 

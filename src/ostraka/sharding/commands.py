@@ -280,8 +280,8 @@ class Execute(Command, frozen=True, tag=21):
     All keys that it reads and writes are locked. The checks are those of `Prepare`, without the one for changes. Reply:
     `Executed`, or as for `Prepare`. A command that fails locks nothing, and its reply is the `Failure`.
 
-    As a query, it is executed on the local versions without any locks or intents. Answer: its result and the size of
-    that, or a `Failure`, also if it exceeds a limit.
+    As a query, it is executed on the local versions without any locks or intents. Answer: `Tried`, or
+    a `Failure`, also if it exceeds a limit.
     """
 
     txn: TxnId
@@ -461,6 +461,13 @@ class Executed(Reply, frozen=True, tag=61):
 OMITTED: Final = TxnDone(0, False, ())
 
 
+class Tried(Reply, frozen=True, tag=79):
+    """The answer to `Execute` as a query: its result, and the size of that."""
+
+    response: Response
+    size: int
+
+
 class Reserved(Reply, frozen=True, tag=69):
     """The reservation has its locks. `writers`: transactions that were writing in its ranges, and must end first."""
 
@@ -586,13 +593,62 @@ class ReadAt(msgspec.Struct, frozen=True, gc=False):
     timestamp: Timestamp
 
 
-class FoundAt(msgspec.Struct, frozen=True, gc=False):
+class FoundAt(Reply, frozen=True, tag=77):
     """The answer to `ReadAt`, which is final unless one of the `holders` committed at or before the timestamp."""
 
     kvs: tuple[KeyValue, ...]  # In the order of keys. One more than the limit, if the query neither sorts nor filters.
     count: int  # The number of all keys in the range, or in its first part.
     holders: tuple[TxnId, ...]  # Transactions with intents in this range.
     next: bytes = b""  # The key at which the unread part of the range begins; empty: all of it was read.
+
+
+class ReadKeys(msgspec.Struct, frozen=True, gc=False):
+    """Read single keys, each at its timestamp. Answer: for each its `FoundAt`, or None if it needs a `ReadAt`."""
+
+    keys: list[tuple[bytes, Timestamp]]
+
+
+class ReadChanges(msgspec.Struct, frozen=True, gc=False):
+    """Read the changes of ranges from `first` to `last`, in whole revisions. Answer: `ChangePage` or `NotMine`.
+
+    All transactions that committed at or before `last` must be resolved here.
+    """
+
+    ranges: tuple[KeyRange, ...]  # In their order.
+    first: Timestamp
+    last: Timestamp
+    with_previous: bool
+    max_bytes: int
+
+
+class ChangePage(Reply, frozen=True, tag=78):
+    """The answer to `ReadChanges`. It is empty if the first revision is compacted."""
+
+    changes: list[tuple[KeyValue, KeyValue | None]]  # Each version with the previous one. Version 0: a deletion.
+    upto: Timestamp  # The changes are complete up to this revision.
+    compacted: Timestamp
+    newest: Timestamp  # As in `HeldRanges`.
+    has_locks: bool
+
+
+class ReadLoad(msgspec.Struct, frozen=True, gc=False):
+    """Read samples of a data group's keys, among them up to this number of stored ones. Answer: `GroupLoad`."""
+
+    stored: int
+
+
+class GroupLoad(msgspec.Struct, frozen=True, gc=False):
+    """The answer to `ReadLoad`. The state machine knows only `stored`; its node adds the rest."""
+
+    stored: list[bytes]
+    size: int = 0  # Approximate bytes of the group's data.
+    written: list[tuple[bytes, int]] = []  # Keys written since the last query, and the bytes that each stands for.
+
+
+class IsNewest(msgspec.Struct, frozen=True, gc=False):
+    """Look up whether the ledger's clock has not passed this timestamp. Answer: True or False."""
+
+    timestamp: Timestamp
 
 
 class ReadVersions(msgspec.Struct, frozen=True, gc=False):

@@ -130,7 +130,7 @@ class Coordinator:
         """`life`: a new random number at each start of the node. `version`: the cluster's command version."""
         self._version: Final = version
         self.ledger: Final = ledger
-        self.data: Final = tuple(data)
+        self.data = tuple(data)  # The groups that this node knows. The ledger may know more, or fewer.
         self._node: Final = node
         self._life: Final = life
         self._number = 0
@@ -139,9 +139,9 @@ class Coordinator:
         self._batches: Final = Batches(ledger, self._new_txn)
         self._memory: Final = memory or ReadMemory()
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
-        self._cleanup: Final = Cleanup(ledger, self.data)
+        self._cleanup: Final = Cleanup(ledger)
         self._moves: Final = Moves(ledger)
-        self.balancer: Final = Balancer(ledger, self.data)
+        self._balancer: Final = Balancer(ledger)
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
 
@@ -160,7 +160,7 @@ class Coordinator:
 
     def complete_snapshot(self) -> Work[Snapshot]:
         """A fresh snapshot, as soon as this node's replicas have all of its versions. A backup needs this."""
-        return reads.complete_snapshot(self.ledger, self.data)
+        return reads.complete_snapshot(self.ledger)
 
     # ---- Writes ------------------------------------------------------------------------------------------------------
 
@@ -239,13 +239,13 @@ class Coordinator:
         found = yield Ask(decide.prepared[0][0], execute)
         try:
             if not isinstance(found, Failure):
-                share.add(found[1])
+                share.add(found.size)
         except Overloaded:
             found = TOO_MANY_REQUESTS
         if isinstance(found, Failure):
             yield from self._end(decide.txn, ABORTED, decide.prepared)
             return found if found in LIMIT_ERRORS or found == TOO_MANY_REQUESTS else Outcome(ABORTED)
-        return _result(found[0], (yield from self._decide(decide, key)))
+        return _result(found.response, (yield from self._decide(decide, key)))
 
     def _execute_at_snapshot(
         self, command: Put | DeleteRange | Txn, first_start: Timestamp, share: Share
@@ -458,7 +458,7 @@ class Coordinator:
 
         Transactions that began below it have to be run again.
         """
-        return compact(self.ledger, self.data, revision)
+        return compact(self.ledger, revision)
 
     def tidy(self) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.
@@ -466,7 +466,7 @@ class Coordinator:
         The node that leads the ledger calls this every second.
         """
         yield from self._cleanup.run()
-        yield from self.balancer.run()
+        yield from self._balancer.run()
         yield from self._moves.run()
 
     def change_ranges(self, command: Split | Merge | BeginMove | EndMove) -> Work[RangeChanged]:

@@ -45,7 +45,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups.holdings import EARLIER_COPY, READABLE
 from ostraka.sharding.reads import MOVE_PAUSE, READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, recover
-from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work
+from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work, all_of, ask
 
 Expected = TypeVar("Expected", bound=Reply)
 
@@ -160,10 +160,8 @@ class Moves:
     def _settle(self) -> Work[None]:
         """Make the ranges of all data groups agree with the range map."""
         snapshot = yield from fresh_snapshot(self._ledger)
-        held: dict[GroupId, HeldRanges] = {}
-        for group in snapshot.needed:
-            yield ReadIndex(group)
-            held[group] = yield Ask(group, ListHeldRanges())
+        answers = yield from all_of([ask(group, ListHeldRanges(), is_current=True) for group in snapshot.needed])
+        held: dict[GroupId, HeldRanges] = dict(zip(snapshot.needed, answers, strict=True))
         is_settled = True
         for owned in snapshot.ranges:
             commands = _missing_commands(owned, held)

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from ostraka.database.commands import Reply
-from ostraka.errors import Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused, TimedOut
+from ostraka.errors import Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     ABORTED,
@@ -58,9 +58,9 @@ def close(ledger: GroupId) -> Work[Timestamp]:
     """Refuse all requests forever, before the keyspace is deleted. Returns its revision."""
     try:
         yield from require(ledger, CLOSED)
-    except TimedOut:
+        snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    except NotExecuted:
         raise OutcomeUnknown("the keyspace's ledger did not answer in time") from None
-    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
     return snapshot.timestamp
 
 
@@ -126,7 +126,8 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
         except OstrakaError as error:
             act, value = work.throw, error
         if type(step) is Ask and type(step.query) is ReadClock:
-            accepted = (is_local or before == ReadIndex(ledger)) and value.permissions <= version
+            is_current = is_local or before == ReadIndex(ledger)
+            accepted = is_current and type(value) is Snapshot and value.permissions <= version
         elif type(value) is ExecutedBefore:
             accepted = True  # An earlier call of the same client has executed the request, and only that is shown.
         elif type(ticket) is Ticket:

@@ -1,4 +1,4 @@
-"""Reads of any number of keys as they were at one timestamp, from the local replicas of their groups.
+"""Reads of any number of keys as they were at one timestamp, from any replicas of their groups.
 
 An undecided transaction can only commit later than all timestamps that were read so far. So a reader waits only for
 transactions that have committed at or before its timestamp, until their writes are versions.
@@ -6,7 +6,6 @@ transactions that have committed at or before its timestamp, until their writes 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,6 +31,7 @@ from ostraka.sharding.commands import (
     NotMine,
     ReadAt,
     ReadClock,
+    ReadKeys,
     ReadOutcomes,
     Resolve,
     Snapshot,
@@ -42,7 +42,7 @@ from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share, size_of
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, propose
 from ostraka.sharding.routing import pieces_of
-from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Work
+from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Work, all_of
 
 READ_CLOCK: Final = ReadClock()
 
@@ -75,7 +75,7 @@ def fresh_snapshot(ledger: GroupId) -> Work[Snapshot]:
 
 
 def snapshot_since(ledger: GroupId, at: Timestamp) -> Work[Snapshot]:
-    """A snapshot that is not older than this timestamp. The local replica of the ledger probably has one."""
+    """A snapshot that is not older than this timestamp. This node probably has one."""
     snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
     if snapshot.timestamp < at:
         snapshot = yield from fresh_snapshot(ledger)
@@ -161,16 +161,42 @@ def _read_piece(
             return found
 
 
-def complete_snapshot(ledger: GroupId, data: Sequence[GroupId]) -> Work[Snapshot]:
-    """A fresh snapshot, as soon as this node's replicas have all of its versions."""
+def read_keys(ledger: GroupId, group: GroupId, snapshot: Snapshot, query: ReadKeys) -> Work[list[FoundAt | None]]:
+    """Read many single keys of one group together. None: this key needs a `read` of its own."""
+    yield Applied(group, snapshot.needed.get(group, 0))
+    found: list[FoundAt | None] = yield Ask(group, query)
+    holders = tuple(sorted({holder for each in found if each is not None for holder in each.holders}))
+    if holders and not (yield from are_versions(ledger, group, holders, snapshot.timestamp)):
+        found = yield Ask(group, query)
+    return found
+
+
+def read_page(ledger: GroupId, start: bytes, at: Timestamp) -> Work[FoundAt | Failure]:
+    """Read the next keys of the whole keyspace at an existing timestamp. After the last page, `next` is empty."""
+    snapshot = yield from snapshot_since(ledger, at)
+    while True:
+        group, keys = pieces_of(snapshot.ranges, KeyRange(start or b"\0", b""), at)[0]
+        found = yield from _read_piece(ledger, group, snapshot, ReadAt(Range(keys.start, keys.end or OPEN_END), at))
+        if not isinstance(found, NotMine):
+            return found if isinstance(found, Failure) or found.next else replace(found, next=keys.end)
+        yield Pause(MAX_MOVE_PAUSE)
+        snapshot = yield from fresh_snapshot(ledger)
+        yield ReadIndex(group)
+
+
+def complete_snapshot(ledger: GroupId) -> Work[Snapshot]:
+    """A fresh snapshot, as soon as the replicas have all of its versions."""
     snapshot = yield from fresh_snapshot(ledger)
-    for group in data:
-        if needed := snapshot.needed.get(group, 0):
-            yield Applied(group, needed)
-        holders = yield Ask(group, ListPrepared())
-        while not (yield from are_versions(ledger, group, holders, snapshot.timestamp)):
-            holders = yield Ask(group, ListPrepared())
+    yield from all_of([wait_for_versions(ledger, group, snapshot) for group in snapshot.needed])
     return snapshot
+
+
+def wait_for_versions(ledger: GroupId, group: GroupId, snapshot: Snapshot) -> Work[None]:
+    """Wait until all writes of a snapshot in a group are versions. Transactions that lock keys later commit later."""
+    yield Applied(group, snapshot.needed.get(group, 0))
+    holders = yield Ask(group, ListPrepared())
+    if holders:
+        yield from are_versions(ledger, group, holders, snapshot.timestamp)
 
 
 def are_versions(ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at: Timestamp) -> Work[bool]:

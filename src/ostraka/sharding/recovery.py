@@ -97,7 +97,7 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
     if known:
         yield from propose(group, Resolve(tuple(known)))
     if any(isinstance(outcome, Forgotten) for outcome in outcomes):
-        yield ReadIndex(group)  # They were resolved long ago, and only the local replica still shows their locks.
+        yield ReadIndex(group)  # They were resolved long ago, and only a lagging replica still shows their locks.
     for outcome in outcomes:
         if isinstance(outcome, Exception):
             raise outcome

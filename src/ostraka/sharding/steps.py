@@ -1,8 +1,11 @@
-"""Steps of a coordinator: its requests to the groups on its node.
+"""Steps of a coordinator: its requests to the groups of its keyspace.
 
 A coordinator is a generator. It yields a step, and is resumed with the step's result; a step that fails raises its
 error at the `yield`. `node.keyspaces.step_runner` carries out the steps in production and in the simulator, and tests
 carry them out in any order, on state machines without a log.
+
+Each step goes to some replica of its group, on this node or on another one. To the works of one node, these replicas
+look like a single one, "the replica", which may lag but never goes back in time.
 
 A work has a time limit. After it, each step that would wait raises `TimedOut`; the others still work.
 
@@ -13,14 +16,14 @@ A work has a time limit. After it, each step that would wait raises `TimedOut`; 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypeVar
 
 import msgspec
 
 from ostraka.database.commands import Command
 from ostraka.model.ids import Duration, GroupId, Index
-from ostraka.sharding.commands import TxnId
+from ostraka.sharding.commands import Timestamp, TxnId
 
 Result = TypeVar("Result")
 
@@ -36,7 +39,7 @@ class Propose(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadIndex(msgspec.Struct, frozen=True, gc=False):
-    """Wait until the local replica of a group has applied everything that was committed before. Result: None.
+    """Wait until the replica of a group has applied everything that was committed before. Result: None.
 
     Raises NotExecuted if no leader confirms that in time.
     """
@@ -45,14 +48,17 @@ class ReadIndex(msgspec.Struct, frozen=True, gc=False):
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
-    """Wait until the local replica of a group has applied the entry with this index. Result: None."""
+    """Let later queries of a group show the committed entry with this index. Result: None."""
 
     group: GroupId
     index: Index
 
 
 class Ask(msgspec.Struct, frozen=True, gc=False):
-    """Query the applied state of the local replica of a group. Result: the answer."""
+    """Query the applied state of the replica of a group. Result: the answer.
+
+    It may wait, and raises NotExecuted if no replica answers. `remote_steps.ANSWER_TYPES` must list the query.
+    """
 
     group: GroupId
     query: Any
@@ -65,13 +71,24 @@ class Pause(msgspec.Struct, frozen=True, gc=False):
 
 
 class Released(msgspec.Struct, frozen=True, gc=False):
-    """Wait until a transaction has no locks in the local replica of a group, but not longer than `duration`.
+    """Wait until a transaction has no locks in the replica of a group, but not longer than `duration`.
 
     Result: True if it has none, that is, the answer to `HasLocks` is False.
     """
 
     group: GroupId
     holder: TxnId
+    duration: Duration
+
+
+class ClockPassed(msgspec.Struct, frozen=True, gc=False):
+    """Wait until the clock in the ledger's replica is above a timestamp, but not longer than `duration`.
+
+    Result: True if it is.
+    """
+
+    ledger: GroupId
+    timestamp: Timestamp
     duration: Duration
 
 
@@ -113,7 +130,23 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     work: Work[Any]
 
 
-Step = Propose | ReadIndex | Applied | Ask | Pause | Released | Wait | Together | Start
+Step = Propose | ReadIndex | Applied | Ask | Pause | Released | ClockPassed | Wait | Together | Start
 
 Work = Generator[Step, Any, Result]
 """A coordinator's work, which returns a `Result`."""
+
+
+def all_of(works: Iterable[Work[Result]]) -> Work[list[Result]]:
+    """Run works at the same time, and return their results. If one fails, raise its error when all have ended."""
+    results: list[Result] = yield Together(tuple(works))
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
+    return results
+
+
+def ask(group: GroupId, query: Any, is_current: bool = False) -> Work[Any]:
+    """Query a group. `is_current`: the answer shows all that was committed before."""
+    if is_current:
+        yield ReadIndex(group)
+    return (yield Ask(group, query))

@@ -147,7 +147,38 @@ class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
     durable: int
 
 
-AnyFrame = ConsensusMessage | ReplicaMessage | Usage | AskChunk | Chunk | NoChunk | CheckDisk | DiskChecked | Witnessed
+class Calls(Frame, frozen=True, gc=False, tag=20):
+    """Calls to replicas on the receiver: see `node.calls`. Without the right ticket, the frame only asks for it."""
+
+    session: int
+    ticket: int
+    number: int  # Counts the frames.
+    received: int  # The highest `Answers.sent` that has arrived in this session.
+    calls: list[tuple[int, GroupId, bytes]]  # The number, group and request of each call.
+
+
+class Answers(Frame, frozen=True, gc=False, tag=21):
+    """Answers to the receiver's calls."""
+
+    session: int
+    ticket: int
+    sent: int  # Bytes of all answers in this session so far.
+    answers: list[tuple[int, bytes]]  # Each with the number of its call.
+
+
+AnyFrame = (
+    ConsensusMessage
+    | Calls
+    | Answers
+    | ReplicaMessage
+    | Usage
+    | AskChunk
+    | Chunk
+    | NoChunk
+    | CheckDisk
+    | DiskChecked
+    | Witnessed
+)
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode

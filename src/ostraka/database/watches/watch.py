@@ -172,6 +172,14 @@ class Watchers:
         """The number of unsynced and blocked watchers."""
         return sum(map(len, self._unsynced.values())) + sum(map(len, self._blocked.values()))
 
+    def intervals(self) -> Iterator[tuple[Interval, bool]]:
+        """The ranges of all watchers that are not blocked, each with True if it needs previous values."""
+        for watched in self._index:
+            yield watched.interval, watched.prev_kv
+        for unsynced in self._unsynced.values():
+            for watcher in unsynced:
+                yield watcher.interval, watcher.filter.prev_kv
+
     # Requests of clients.
 
     def add(self, watcher: Watcher) -> None:

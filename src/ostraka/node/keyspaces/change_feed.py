@@ -3,7 +3,7 @@
 Each group turns a transaction's writes into versions at another time, often after those of a later transaction. So a
 change waits here until all earlier ones are known. All changes up to the ledger's clock are known when two conditions
 hold: the replicas of all data groups have applied the entries that the ledger names, and no committed transaction has
-locks. Only local replicas are read, so this needs no messages.
+locks. Only local replicas are read, so this needs no messages. A node that lacks some uses `pulled_feed`.
 
 The feed observes the changes while the groups apply them. Changes that it has not observed, or not kept, are only in
 the history. It publishes nothing until it has passed all of them, and tells the watches to read the history instead.
@@ -82,10 +82,18 @@ class ChangeFeed:
         self._waiting_bytes = 0
         self._unobserved: Timestamp = 0  # Changes up to this revision may be missing in `_waiting`.
         self._turn_is_due = False
-        for number in keyspace.groups:
-            groups[number].observers.append(partial(self._applied, number))
+        self._observers: Final = {number: partial(self._applied, number) for number in keyspace.data}
+        for number, observer in self._observers.items():
+            groups[number].observers.append(observer)
             groups[number].on_installed.append(self._installed)
         self._installed()
+
+    def close(self) -> None:
+        """Observe the groups no more, and publish nothing."""
+        for number, observer in self._observers.items():
+            self._data[number].observers.remove(observer)
+            self._data[number].on_installed.remove(self._installed)
+        self._observers.clear()
 
     def read_history(self, first: Timestamp, max_changes: int, max_bytes: int) -> HistoryPage | None:
         """The next changes from this revision on. None: this node does not have all of them yet, after a move."""
@@ -106,6 +114,10 @@ class ChangeFeed:
         found = self._data[owner].query(ReadAt(Range(key), revision - 1))
         return found.kvs[0] if isinstance(found, FoundAt) and found.kvs else None
 
+    def _lacks_group(self, snapshot: Snapshot) -> bool:
+        """True if the keyspace has gained a group. Another feed takes over as soon as this node learns of it."""
+        return any(group not in self._data for group in snapshot.needed)
+
     def _held_ranges(self) -> dict[GroupId, HeldRanges]:
         return {number: group.query(ListHeldRanges()) for number, group in self._data.items()}
 
@@ -113,6 +125,8 @@ class ChangeFeed:
         """True if the replicas of each range's owners have its versions."""
         snapshot: Snapshot = self._ledger.query(ReadClock())
         held = self._held_ranges()
+        if self._lacks_group(snapshot):
+            return False
         if any(each.floor < snapshot.forgotten for each in held.values()):
             return False  # A replica lags so far behind that it may lack a move which the range map has forgotten.
         starts = {group: [each.start for each in found.ranges] for group, found in held.items()}
@@ -162,6 +176,8 @@ class ChangeFeed:
     def advance(self) -> None:
         """Publish the changes up to the last revision up to which all of them are known."""
         self._turn_is_due = False
+        if not self._observers:
+            return
         before, awaited, complete = self.revision, self._snapshot, self._complete_revision()
         if awaited is not None and self._snapshot is None:  # The ledger may be ahead, and get no more entries.
             complete = max(complete, self._complete_revision())
@@ -183,6 +199,7 @@ class ChangeFeed:
         """The last revision up to which all changes are in the local replicas, as far as this node knows."""
         snapshot = self._snapshot or self._ledger.query(ReadClock())
         is_missing = any(group.applied < snapshot.needed.get(group.id, 0) for group in self._data.values())
+        is_missing |= self._lacks_group(snapshot)
         if is_missing or snapshot.permissions > self._permissions():
             self._snapshot = snapshot  # Wait for these entries: a newer snapshot would name later ones.
             return self.revision

@@ -13,11 +13,10 @@ from ostraka.database.commands import (
 )
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
-from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.node.keyspaces.routes import MUST_WAIT, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
 from ostraka.sharding.commands import (
     ABORTED,
@@ -25,6 +24,7 @@ from ostraka.sharding.commands import (
     Forgotten,
     FoundAt,
     ListHeldRanges,
+    ListPrepared,
     ReadAt,
     ReadOutcomes,
     Snapshot,
@@ -64,9 +64,12 @@ class OpenKeyspace:
         self.coordinator: Final = Coordinator(
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
         )
-        self._runner: Final = StepRunner(host, self.groups, timeout)
         self.version: Final = version
         self.reservations: Final = Reservations(host.clock)
+        self.routes: Final = Routes(host, keyspace.ledger, timeout, version, nodes_of)
+        self.ledger: Final = self.routes.to(keyspace.ledger)
+        self._runner: Final = StepRunner(self.routes)
+        self.on_changed: Final[list[Callable[[], None]]] = []  # Called after the groups or replicas have changed.
         self._is_tidying = False
         self.is_deleted = False
         self.on_deleted: Final[list[Callable[[], None]]] = []
@@ -76,16 +79,47 @@ class OpenKeyspace:
     def add_replica(self, group: Group) -> None:
         """Use a replica that this node has opened. It may still be empty."""
         self.groups[group.id] = group
-        group.observers.append(self._applied)
         group.notice_observers.append(self.reservations.applied)
+        self.routes.to(group.id).add_replica(group)
+        self._changed()
 
     def remove_replica(self, group: GroupId) -> None:
         """Stop using a local replica. Call this before the replica ends."""
         del self.groups[group]
+        self.routes.to(group).remove_replica()
+        self._changed()
 
     def update(self, keyspace: Keyspace) -> None:
         """Follow a change of the keyspace's groups, or of their nodes."""
         self.keyspace = keyspace
+        self.coordinator.data = keyspace.data
+        self._changed()
+
+    def _changed(self) -> None:
+        for tell in self.on_changed:
+            tell()
+
+    @property
+    def has_all_replicas(self) -> bool:
+        """True if all steps stay on this node."""
+        return all(self.routes.to(group).local() is not None for group in self.keyspace.data)
+
+    @property
+    def is_behind(self) -> bool:
+        """True if a local replica could show an older state than this node has shown before its start."""
+        for group in self.groups.values():
+            if group.read_waiters.is_behind and self.routes.to(group.id).local() is not None:
+                return True
+        return False
+
+    def holds(self, snapshot: Snapshot) -> bool:
+        """True if the local replicas have all that works have seen of the groups of a snapshot."""
+        return all(self.routes.to(group).ask_now(ListPrepared()) is not MUST_WAIT for group in snapshot.needed)
+
+    def snapshot_now(self) -> Snapshot | None:
+        """The newest snapshot that this node knows. None: it must ask another node."""
+        found = self.ledger.ask_now(READ_CLOCK)
+        return found if isinstance(found, Snapshot) else None
 
     def run(
         self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
@@ -100,6 +134,7 @@ class OpenKeyspace:
         """End all works and streams, since the keyspace was deleted."""
         self.is_deleted = True
         self._runner.stop()
+        self.routes.end()
         for tell in self.on_deleted:
             tell()
 
@@ -111,14 +146,15 @@ class OpenKeyspace:
         at = at or snapshot.timestamp
         if at > snapshot.timestamp:
             return None
-        group = self.groups[owner_of(snapshot.ranges, key, at)]
-        if group.applied < snapshot.needed.get(group.id, 0):
-            return None
-        found = group.query(ReadAt(Range(key), at))
+        group = owner_of(snapshot.ranges, key, at)
+        found = self.routes.to(group).ask_now(ReadAt(Range(key), at), snapshot.needed.get(group, 0))
         if not isinstance(found, FoundAt):
             return None
         if found.holders:
-            for outcome in self.groups[self.keyspace.ledger].query(ReadOutcomes(found.holders)):
+            outcomes = self.ledger.ask_now(ReadOutcomes(found.holders))
+            if outcomes is MUST_WAIT:
+                return None
+            for outcome in outcomes:
                 if isinstance(outcome, Forgotten) or (outcome is not None and ABORTED < outcome.timestamp <= at):
                     return None  # The transaction is committed, but its writes are not stored as versions yet.
         return found
@@ -132,22 +168,17 @@ class OpenKeyspace:
     @property
     def is_closed(self) -> bool:
         """True if the keyspace's deletion has begun, as far as this node knows."""
-        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
-        return snapshot.permissions == CLOSED
+        return self.ledger.last_snapshot().permissions == CLOSED
 
     @property
     def revision(self) -> Timestamp:
         """The keyspace's revision, as far as this node knows."""
-        snapshot: Snapshot = self.groups[self.keyspace.ledger].query(READ_CLOCK)
-        return snapshot.timestamp
+        return self.ledger.last_snapshot().timestamp
 
     def compaction(self) -> tuple[Timestamp, bool]:
-        """The revision to which all groups are compacted, and whether compacted versions are still there."""
-        held = [self.groups[group].query(ListHeldRanges()) for group in self.keyspace.data]
-        return min(each.compacted for each in held), any(each.is_sweeping for each in held)
-
-    def _applied(self, _entry: Entry, outcome: Outcome) -> None:
-        self.coordinator.balancer.observe(outcome.changes)
+        """The revision to which the local replicas are compacted, and whether compacted versions are still there."""
+        held = [group.query(ListHeldRanges()) for group in self.groups.values()]
+        return min([each.compacted for each in held], default=0), any(each.is_sweeping for each in held)
 
     def tidy(self, auth: AuthState) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""

@@ -1,25 +1,23 @@
-"""Execution of the steps of coordinators on this node's groups.
+"""Execution of the steps of coordinators on the groups of a keyspace, wherever their replicas are: see `routes`.
 
 It needs only the node's clock, so servers and the simulator use the same code.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from ostraka.errors import OstrakaError, OutcomeUnknown, TimedOut
-from ostraka.model.ids import Duration, GroupId, Instant
-from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry, Request
+from ostraka.model.ids import Duration, Instant
 from ostraka.node.clock import Clock
-from ostraka.node.group import Group
-from ostraka.node.host import Host
-from ostraka.sharding.commands import HasLocks, TxnId, decode_reply, encode
+from ostraka.node.keyspaces.routes import MUST_WAIT, Done, GroupRoute, Routes
+from ostraka.sharding.commands import HasLocks, IsNewest, decode_reply, encode
 from ostraka.sharding.steps import (
     Applied,
     Ask,
+    ClockPassed,
     Pause,
     Propose,
     ReadIndex,
@@ -33,29 +31,23 @@ from ostraka.sharding.steps import (
 
 T = TypeVar("T")
 
-Done = Callable[[Any, OstrakaError | None], None]
-"""Called once, with the result of a work or with its error."""
-
 Abort = Callable[[Exception], None]
 """Called with an unexpected error in the work of a client's call."""
 
-_WAITING: Final = object()
 _ENDED: Final = -1
 
 
 class StepRunner:
     """Runs any number of works at the same time, each until its time limit."""
 
-    def __init__(self, host: Host, groups: Mapping[GroupId, Group], timeout: Duration) -> None:
-        """`timeout`: the time limit of each work."""
-        self.host: Final = host
-        self.clock: Final[Clock] = host.clock
-        self.groups: Final = groups
-        self._timeout: Final = timeout
+    def __init__(self, routes: Routes) -> None:
+        self.host: Final = routes.host
+        self.clock: Final[Clock] = routes.host.clock
+        self.routes: Final = routes
+        self._timeout: Final = routes.timeout
         self._running: Final[dict[_Run, Instant]] = {}  # The time limit of each work, the earliest first.
         self._alarm_is_set = False
         self.is_stopped = False
-        self._releases: Final[dict[GroupId, _Releases]] = {}
 
     def run(
         self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
@@ -79,18 +71,6 @@ class StepRunner:
     def ended(self, run: _Run) -> None:
         """Forget a work that has ended."""
         self._running.pop(run, None)
-
-    def wait_for_release(self, group: GroupId, holder: TxnId, released: Callable[[], None]) -> bool:
-        """Call `released` when the local replica of a group has no more locks of this transaction.
-
-        Returns False, and never calls it, if there are no such locks.
-        """
-        if not self.groups[group].query(HasLocks(holder)):
-            return False
-        if group not in self._releases:
-            self._releases[group] = _Releases(self.groups[group])
-        self._releases[group].waiting.setdefault(holder, []).append(released)
-        return True
 
     def _set_alarm(self) -> None:
         self._alarm_is_set = True
@@ -169,17 +149,18 @@ class _Run:
                 return
             act, value = self._work.send, None
             if type(step) is Ask:  # Faster than `match`: these steps are frequent.
-                value = runner.groups[step.group].query(step.query)
-            elif type(step) is Start:
+                value = runner.routes.to(step.group).ask_now(step.query)
+                if value is not MUST_WAIT:
+                    continue
+            if type(step) is Start:
                 runner.run(step.work, _ignore, self._abort)
             elif self._timed_out:
                 act, value = self._work.throw, _timed_out()
             elif type(step) is Propose:
                 self._turn += 1
-                payload = encode(step.command)
-                runner.groups[step.group].propose(Request(payload), partial(self._on_reply, self._turn))
+                runner.routes.to(step.group).propose(encode(step.command), partial(self._on_reply, self._turn))
                 return
-            elif (value := self._begin(step)) is _WAITING:
+            elif (value := self._begin(step)) is MUST_WAIT:
                 return
 
     def _end(self, result: Any, error: OstrakaError | None) -> None:
@@ -188,25 +169,29 @@ class _Run:
         self._done(result, error)
 
     def _begin(self, step: Step) -> Any:
-        """Begin any other step. Returns its result if it need not wait, else `_WAITING`."""
+        """Begin any other step. Returns its result if it need not wait, else `MUST_WAIT`."""
         self._turn += 1
         runner, turn = self._runner, self._turn
         match step:
+            case Ask(group, query):
+                runner.routes.to(group).ask(query, 0, partial(self._on_answer, turn))
             case ReadIndex(group):
-                runner.groups[group].read_index(partial(self._on_ready, turn))
+                runner.routes.to(group).read_index(partial(self._on_answer, turn))
             case Applied(group, index):
-                if runner.groups[group].applied >= index:
+                route = runner.routes.to(group)
+                replica = route.local()
+                if replica is None or replica.group.applied >= index:
+                    route.require(index)  # The next query takes it along.
                     return None
-                # This makes the leader announce the commit index at once, instead of with its next heartbeat.
-                runner.groups[group].read_index(partial(self._on_ready, turn))
+                route.read_index(partial(self._on_answer, turn))  # Other works can still read the local replica.
             case Pause(0):
                 runner.clock.call_soon(partial(self._on_result, turn, None))
             case Pause(duration):
                 runner.clock.call_at(runner.clock.now() + duration, partial(self._on_result, turn, None))
             case Released(group, holder, duration):
-                if not runner.wait_for_release(group, holder, partial(self._on_result, turn, True)):
-                    return True
-                runner.clock.call_at(runner.clock.now() + duration, partial(self._on_result, turn, False))
+                return self._wait_while(runner.routes.to(group), HasLocks(holder), duration)
+            case ClockPassed(ledger, timestamp, duration):
+                return self._wait_while(runner.routes.to(ledger), IsNewest(timestamp), duration)
             case Wait(signal):
                 if signal.happened:
                     return None
@@ -217,7 +202,15 @@ class _Run:
                 self._run_together(turn, works)
             case _:
                 raise AssertionError(f"not a step: {step}")
-        return _WAITING
+        return MUST_WAIT
+
+    def _wait_while(self, route: GroupRoute, query: Any, duration: Duration) -> Any:
+        """Begin a step whose result is True as soon as the answer to a query is False."""
+        if route.ask_now(query) is False:
+            return True
+        turn = self._turn
+        route.ask(query, duration, lambda answer, error: self._on_answer(turn, not answer, error))
+        return MUST_WAIT
 
     def _run_together(self, turn: int, works: tuple[Work[Any], ...]) -> None:
         results: list[Any] = [None] * len(works)
@@ -242,35 +235,15 @@ class _Run:
             self._advance(self._work.send, result)
 
     def _on_reply(self, turn: int, reply: bytes | None, error: OstrakaError | None) -> None:
-        if turn != self._turn:
-            return
-        if reply is None:
-            self._advance(self._work.throw, error)
-        else:
-            self._advance(self._work.send, decode_reply(reply))
+        self._on_answer(turn, None if reply is None else decode_reply(reply), error)
 
-    def _on_ready(self, turn: int, error: OstrakaError | None) -> None:
+    def _on_answer(self, turn: int, answer: Any, error: OstrakaError | None) -> None:
         if turn != self._turn:
             return
         if error is None:
-            self._advance(self._work.send, None)
+            self._advance(self._work.send, answer)
         else:
             self._advance(self._work.throw, error)
-
-
-class _Releases:
-    """The works that wait until transactions have released their locks in the local replica of a group."""
-
-    def __init__(self, group: Group) -> None:
-        self.waiting: Final[dict[TxnId, list[Callable[[], None]]]] = {}
-        self._group: Final = group
-        group.observers.append(self._on_entry)
-
-    def _on_entry(self, entry: Entry, outcome: Outcome) -> None:
-        if self.waiting:
-            for holder in [holder for holder in self.waiting if not self._group.query(HasLocks(holder))]:
-                for released in self.waiting.pop(holder):
-                    released()
 
 
 def _ignore(result: Any, error: OstrakaError | None) -> None:

@@ -9,14 +9,16 @@ Evidence: tests/server/test_catching_up.py.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
+from ostraka.errors import NotExecuted
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import ServedBy
 from ostraka.server.rpc.options import LEVELED_METHODS, names_level
-from ostraka.server.rpc.steps import CallRefused, Pause, Steps, StopTimeout
+from ostraka.server.rpc.steps import CallRefused, Pause, Steps, StopTimeout, Wait
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED
 
 CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
@@ -48,12 +50,16 @@ def is_behind(rpc: Rpc) -> bool:
         and not (path in LEVELED_METHODS and names_level(head))
     ):
         return True
-    if rpc.keyspace is not None and not rpc.keyspace.is_deleted:  # The groups of a deleted one never catch up.
-        for group in rpc.keyspace.groups.values():
-            if group.read_waiters.is_behind:
-                is_eventual = head.metadata.get(CONSISTENCY) == Consistency.EVENTUAL
-                return path == _WATCH or (path in _SHARDED_READS and not is_eventual)
-    return False
+    keyspace = rpc.keyspace
+    if keyspace is None or keyspace.is_deleted:  # The groups of a deleted one never catch up.
+        return False
+    if path == _WATCH:  # A watch begins at the revision that this node knows.
+        return keyspace.is_behind or not keyspace.ledger.has_been_current or keyspace.snapshot_now() is None
+    return (
+        path in _SHARDED_READS
+        and (keyspace.is_behind or not keyspace.ledger.has_been_current)
+        and head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL
+    )
 
 
 def catch_up(rpc: Rpc) -> Steps[None]:
@@ -69,4 +75,8 @@ def catch_up(rpc: Rpc) -> Steps[None]:
             refusal = NO_LEADER
         if refusal is not None:
             raise CallRefused(refusal, "nothing was done: this member has not caught up since its start")
-        yield Pause(CHECK_INTERVAL)
+        if rpc.keyspace is not None and rpc.keyspace.ledger.local() is None:
+            with suppress(NotExecuted):
+                yield Wait(rpc.keyspace.ledger.read_index, has_timeout=False)
+        if is_behind(rpc):
+            yield Pause(CHECK_INTERVAL)

@@ -86,7 +86,7 @@ class _RunningHandler(PendingCall):
                 raise raised
             self.stop_timeout()
             if self._kind is Coordinate:
-                _refuse_sharded(rpc, raised)
+                refuse_sharded(rpc, raised)
             else:
                 rpc.refuse(rpc.member.refusal(raised))
         else:
@@ -126,7 +126,7 @@ class _RunningHandler(PendingCall):
         self.rpc.call.abort(error)
 
 
-def _refuse_sharded(rpc: Rpc, error: OstrakaError) -> None:
+def refuse_sharded(rpc: Rpc, error: OstrakaError) -> None:
     """Refuse a call whose work on a sharded keyspace has failed."""
     refusal, text = rpc.member.refusal(error), str(error)
     if isinstance(error, Conflict):

@@ -23,6 +23,7 @@ from ostraka.database.commands import (
 from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
 from ostraka.errors import Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
+from ostraka.model.ids import GroupId
 from ostraka.server.kv.sharded import packer_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
@@ -30,6 +31,7 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_keyspace
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, Wait
+from ostraka.sharding import steps
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -41,10 +43,11 @@ from ostraka.sharding.commands import (
     Snapshot,
     Split,
     Timestamp,
+    TxnId,
 )
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Work
+from ostraka.sharding.steps import Together, Work
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
@@ -85,7 +88,7 @@ class Keyspaces:
             f"{_SERVICE}/List", self.list, lambda rpc, _: ServedBy.LEARNERS if _is_eventual(rpc) else ServedBy.VOTERS
         )
         for name, work_of, pack in (
-            ("Describe", lambda coordinator, ask: coordinator.snapshot(), _description),
+            ("Describe", _describe, _description),
             ("Split", _split, _changed),
             ("Merge", _merge, _changed),
             ("Move", _move, _changed),
@@ -204,7 +207,19 @@ def _message(keyspace: Keyspace) -> Any:
     return etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data))
 
 
-def _description(keyspace: OpenKeyspace, packer: Packer, snapshot: Snapshot) -> bytes:
+def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]]:
+    """A snapshot, and the transactions with locks in each group that answers."""
+    snapshot = yield from coordinator.snapshot()
+    found = yield Together(tuple([steps.ask(group, ListPrepared()) for group in snapshot.needed]))
+    return snapshot, {
+        group: each for group, each in zip(snapshot.needed, found, strict=True) if isinstance(each, tuple)
+    }
+
+
+def _description(
+    keyspace: OpenKeyspace, packer: Packer, found: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]
+) -> bytes:
+    snapshot, holders = found
     known = keyspace.keyspace
     response = etcd.KeyspaceDescribeResponse(
         keyspace=_message(known),
@@ -212,10 +227,10 @@ def _description(keyspace: OpenKeyspace, packer: Packer, snapshot: Snapshot) -> 
             etcd.KeyspaceGroup(
                 id=each,
                 ledger=each == known.ledger,
-                leader=keyspace.groups[each].leader,
+                leader=keyspace.routes.to(each).leader if each in holders else 0,
                 transactions=[
                     etcd.KeyspaceTransaction(revision=txn.start, member=txn.node, number=txn.number)
-                    for txn in (keyspace.groups[each].query(ListPrepared()) if each in known.data else ())[:MAX_LISTED]
+                    for txn in holders.get(each, ())[:MAX_LISTED]
                 ],
             )
             for each in known.groups

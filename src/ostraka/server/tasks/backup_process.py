@@ -93,5 +93,6 @@ class BackupProcess(asyncio.SubprocessProtocol):
         assert self._process is not None
         code = self._process.get_returncode()
         if not self._stopped:
+            self._stopped = True
             reason = self._errors.decode(errors="replace").strip() or f"its process ended with code {code}"
             self._on_end("" if code == 0 else reason)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.api import etcd
-from ostraka.backup.bucket_directory import REQUEST, framed
+from ostraka.backup.pages import REQUEST, framed
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.requests import BucketReply, Scan, Scanned
 from ostraka.errors import OstrakaError

@@ -20,6 +20,7 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.backup_process import BackupProcess
 from ostraka.server.tasks.bucket_backup import BucketBackup
+from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.sharding.commands import Snapshot
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
@@ -105,12 +106,14 @@ class RegularBackups:
                 self._keyspace_ended(str(error))
                 return
             table, directory, member, _, keep = self._arguments
-            state = keyspace.keyspace.name, str(keyspace.keyspace.ledger), str(snapshot.timestamp)
+            ledger = keyspace.keyspace.ledger if keyspace.holds(snapshot) else 0
+            start = BackupProcess if ledger else partial(KeyspaceBackup, keyspace, snapshot.timestamp)
+            state = keyspace.keyspace.name, str(ledger), str(snapshot.timestamp)
             arguments = table, directory, member, str(self._keyspace_interval), keep, *state
 
             def flushed() -> None:
                 self._output = b""
-                self._process = BackupProcess("directory", arguments, self._received, self._keyspace_ended)
+                self._process = start("directory", arguments, self._received, self._keyspace_ended)
 
             host.attempt(partial(host.flusher.flush, flushed))
 

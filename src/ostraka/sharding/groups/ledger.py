@@ -42,6 +42,7 @@ from ostraka.sharding.commands import (
     ExecutedBefore,
     Floored,
     Forgotten,
+    IsNewest,
     KeyRange,
     Merge,
     Outcome,
@@ -90,7 +91,7 @@ RECENT_OWNER: Final = Failure(
 )
 
 
-_LEDGER_QUERIES: Final = ReadClock, ReadOutcomes, ReadRequest
+_LEDGER_QUERIES: Final = ReadClock, IsNewest, ReadOutcomes, ReadRequest
 
 _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(LedgerState).decode
 _decode_group: Final[Callable[[bytes], DataGroup]] = msgspec.msgpack.Decoder(DataGroup).decode
@@ -168,6 +169,8 @@ class Ledger(GroupMachine):
                         state.clock, needed, self._ranges.all(), state.forgotten, self._permissions
                     )
                 return self._snapshot
+            case IsNewest():
+                return self._state.clock <= query.timestamp
             case ReadOutcomes():
                 return tuple([self._outcome(txn) for txn in query.txns])
             case ReadRequest():

@@ -51,6 +51,7 @@ from ostraka.sharding.commands import (
     BeginCopy,
     Busy,
     Changed,
+    ChangePage,
     CompactHistory,
     Done,
     Drop,
@@ -61,6 +62,7 @@ from ostraka.sharding.commands import (
     FoundAt,
     Freeze,
     Frozen,
+    GroupLoad,
     HasLocks,
     HeldRanges,
     Holding,
@@ -75,6 +77,9 @@ from ostraka.sharding.commands import (
     PrepareBatch,
     Prepared,
     ReadAt,
+    ReadChanges,
+    ReadKeys,
+    ReadLoad,
     ReadVersions,
     Reserve,
     Reserved,
@@ -82,10 +87,12 @@ from ostraka.sharding.commands import (
     StillPrepared,
     Timestamp,
     TooLate,
+    Tried,
     TxnId,
     Write,
     encode,
 )
+from ostraka.sharding.groups.changes import read_changes, sample_keys
 from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
 from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
@@ -185,6 +192,12 @@ class Shard(GroupMachine):
         match query:
             case ReadAt():
                 return self._read_at(query.query, query.timestamp)
+            case ReadKeys():
+                return self._read_keys(query)
+            case ReadChanges():
+                return self._holdings.refusal(query.ranges, READABLE) or self._change_page(query)
+            case ReadLoad():
+                return GroupLoad(sample_keys(self._table, self._newest, query.stored))
             case ReadVersions():
                 return read_versions(self._table, query)
             case ListHeldRanges():
@@ -196,7 +209,9 @@ class Shard(GroupMachine):
             case Execute():
                 budget = ResultBudget()
                 done, _ = execute(Overlay(self._table), as_txn(query.command), query.txn.start, state.compacted, budget)
-                return done if isinstance(done, Failure) else (response_to(query.command, done), budget.result_bytes)
+                return (
+                    done if isinstance(done, Failure) else Tried(response_to(query.command, done), budget.result_bytes)
+                )
             case HasLocks():
                 return self._locks.get(query.txn) is not None
             case ListPrepared():
@@ -205,6 +220,21 @@ class Shard(GroupMachine):
                 return self._history(query)
             case _:
                 raise TypeError(f"not a query of a data group: {query!r}")
+
+    def _read_keys(self, query: ReadKeys) -> list[FoundAt | None]:
+        answers: list[FoundAt | None] = []
+        room = mvcc.MAX_POINT_READ_BYTES
+        for key, timestamp in query.keys:
+            found = self._read_at(Range(key), timestamp) if room > 0 else None
+            answers.append(found if isinstance(found, FoundAt) else None)
+            if isinstance(found, FoundAt) and found.kvs:
+                room -= len(found.kvs[0].value)
+        return answers
+
+    def _change_page(self, query: ReadChanges) -> ChangePage:
+        state = self._state
+        changes, upto = read_changes(self._table, query, state.compacted)
+        return ChangePage(changes, upto, state.compacted, max(self._newest, state.floor), bool(self._locks.holders()))
 
     def _read_at(self, query: Range, timestamp: Timestamp) -> FoundAt | NotMine | Failure:
         is_simple = not (query.range_end or query.count_only or query.sort_target or mvcc.is_filtered(query))

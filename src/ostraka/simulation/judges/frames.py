@@ -14,6 +14,6 @@ M = TypeVar("M")
 def decode_message(frame: bytes, decode: Callable[[bytes], M]) -> M | None:
     """Decode the engine's message in a frame. Returns None for other frames, and for those of other groups."""
     content = wire.decode_frame(frame)
-    if content.group != DEFAULT_GROUP or not isinstance(content, wire.ConsensusMessage):
+    if not isinstance(content, wire.ConsensusMessage) or content.group != DEFAULT_GROUP:
         return None
     return decode(content.message)

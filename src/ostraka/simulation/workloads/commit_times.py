@@ -38,9 +38,9 @@ class CommitTimes:
         """Observe the ledger of a node's open keyspace. Repeated calls change nothing."""
         if keyspace is None or not self._trace.is_kept:
             return
-        ledger = keyspace.groups[keyspace.keyspace.ledger]
-        known = self._observed.setdefault(ledger.id, [])
-        if ledger not in known:
+        ledger = keyspace.groups.get(keyspace.keyspace.ledger)
+        known = self._observed.setdefault(keyspace.keyspace.ledger, [])
+        if ledger is not None and ledger not in known:
             known.append(ledger)
             ledger.observers.append(self._executed)
 

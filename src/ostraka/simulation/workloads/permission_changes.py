@@ -15,7 +15,7 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.step_runner import Done
+from ostraka.node.keyspaces.routes import Done
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.steps import Work
 

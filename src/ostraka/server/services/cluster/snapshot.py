@@ -20,6 +20,7 @@ from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result, Steps, Wait
+from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
@@ -79,15 +80,20 @@ class Snapshots:
         keyspace, start = rpc.keyspace, self.member.start_backup
         if start is None:
             return _NOT_HERE
+        begin: Callable[..., Source] = start
         if keyspace is not None:
             work = keyspace.coordinator.complete_snapshot()
             snapshot = yield Wait(partial(keyspace.run, work, abort=rpc.call.abort), has_timeout=False)
-            start = partial(start, keyspace=(keyspace.keyspace.ledger, snapshot.timestamp))
+            if keyspace.holds(snapshot):
+                begin = partial(start, keyspace=(keyspace.keyspace.ledger, snapshot.timestamp))
+            else:
+                arguments = "", "0", str(snapshot.timestamp)
+                begin = partial(KeyspaceBackup, keyspace, snapshot.timestamp, "export_keyspace", arguments)
         if rpc.call.over:
             return CANCELLED
         if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
             return TOO_MANY_REQUESTS
-        _Stream(self, rpc.call, start, () if keyspace else left_out(self.member)).begin()
+        _Stream(self, rpc.call, begin, () if keyspace else left_out(self.member)).begin()
         return None
 
     def _stop(self) -> None:

@@ -10,11 +10,13 @@ from ostraka.database.commands import HistoryPage, KeyValue
 from ostraka.errors import StorageError
 from ostraka.model.ids import Duration
 from ostraka.model.machine import Change
+from ostraka.node.group import Group
 from ostraka.node.keyspaces.change_feed import ChangeFeed
+from ostraka.node.keyspaces.pulled_feed import PulledFeed
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.services.watch.service import PATH, Watch
+from ostraka.server.services.watch.service import PATH, Watch, WatchStream
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver
 
@@ -53,42 +55,81 @@ class ShardedWatch(Watch):
 
     def __init__(self, member: Member, keyspace: OpenKeyspace, progress_interval: Duration) -> None:
         self._keyspace: Final = keyspace
-        self._feed: ChangeFeed
+        self._feed: ChangeFeed | PulledFeed
+        self._observed: list[Group] = []  # The replicas that the feed observes; none for a `PulledFeed`.
+        self._is_new_feed = True  # The feed has not reached the revision of the watches yet.
         super().__init__(member, progress_interval)
         self.keyspace = keyspace.keyspace.name
 
     def _observe(self) -> None:
-        keyspace, member = self._keyspace, self.member
-        self._feed = ChangeFeed(
-            member.host.clock,
-            keyspace.keyspace,
-            keyspace.groups,
-            self._publish,
-            self._restart,
-            lambda: member.access.state.version,
-        )
+        self._keyspace.on_changed.append(self._replicas_changed)
+        self._begin_feed()
+
+    def _observable(self) -> list[Group]:
+        return list(self._keyspace.groups.values()) if self._keyspace.has_all_replicas else []
+
+    def _begin_feed(self) -> None:
+        keyspace, clock = self._keyspace, self.member.host.clock
+        self._observed, self._is_new_feed = self._observable(), True
+        if self._observed:
+            self._feed = ChangeFeed(
+                clock, keyspace.keyspace, keyspace.groups, self._publish, self._restart, self._permissions
+            )
+        else:
+            self._feed = PulledFeed(
+                keyspace, self._publish, self._restart, self._permissions, self.watchers.intervals, self._is_used
+            )
+            self._feed.advance()
+
+    def _replicas_changed(self) -> None:
+        if self._observable() != self._observed:
+            self._feed.close()
+            self._begin_feed()
+
+    def _permissions(self) -> int:
+        return self.member.access.state.version
+
+    def _is_used(self) -> bool:
+        return bool(self.streams or self.watchers.count)
+
+    def begin(self, stream: WatchStream) -> WatchStream:
+        super().begin(stream)
+        self.schedule()
+        return stream
+
+    def schedule(self) -> None:
+        super().schedule()
+        if not self._observed:
+            self._feed.advance()
 
     def _revision(self) -> int:
-        return 0  # `ChangeFeed` calls `_restart` as soon as it knows more.
+        return 0  # The feed calls `_restart` as soon as it knows more.
 
     @property
     def newest_revision(self) -> int:
-        return self._keyspace.revision
+        return max(self._keyspace.revision, self.watchers.revision)
 
     def _permissions_changed(self) -> None:
         super()._permissions_changed()
         self._feed.advance()  # Changes may have waited for the new permissions.
 
     def _publish(self, changes: Sequence[Change], revision: int) -> None:
+        if self._is_new_feed:
+            self._restart(revision)
+            return
         self.watchers.add_changes(changes)
         self.watchers.revision = revision
         self.schedule()
 
     def _restart(self, revision: int) -> None:
-        self.watchers.replace_state(revision)
-        self.schedule()
+        if revision >= self.watchers.revision:  # A new feed may begin behind the one that it replaces.
+            self._is_new_feed = False
+            self.watchers.replace_state(revision)
+            self.schedule()
 
     def read_history(self, first: int) -> HistoryPage | None:
+        if self._is_new_feed:
+            return None
         try:
             page = self._feed.read_history(first, self.limits.history_changes, self.limits.batch_bytes)
         except StorageError as failure:

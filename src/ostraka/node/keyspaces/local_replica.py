@@ -1,0 +1,160 @@
+"""This node's replica of a keyspace's group. It carries out the steps of this node's works, and those of others."""
+
+from __future__ import annotations
+
+from functools import partial
+from hashlib import sha256
+from typing import Any, Final
+
+from msgspec import DecodeError
+from msgspec.structs import replace
+
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
+from ostraka.model.ids import Duration, Index
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Members, Request
+from ostraka.node.calls import NO_REPLICA, Respond
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.reads.waiting import Ready
+from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, Sampler
+from ostraka.sharding.commands import GroupLoad, OwnedRange, ReadLoad, Snapshot, encode
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.remote_steps import QUERY_DECODERS, Action, Fate, RemoteResult, RemoteStep, decode_step
+
+
+class LocalReplica:
+    """A replica, from its opening until `end`."""
+
+    def __init__(self, host: Host, group: Group, is_ledger: bool) -> None:
+        self.group: Final = group
+        self.has_ended = False
+        self._host: Final = host
+        self._is_ledger: Final = is_ledger
+        self._sampler: Final = Sampler(host.clock.now())
+        self._waiting: Final[dict[Any, dict[Ready, None]]] = {}  # By the query whose answer must become False.
+        self._voter_in: Members | None = None  # The last applied configuration at which this replica was a voter.
+        self._ranges: tuple[OwnedRange, ...] = ()
+        self._digest = b""  # That of `_ranges`.
+        self._snapshot: Snapshot | None = None
+        self._without_ranges = b""  # `_snapshot`, encoded.
+        group.observers.append(self._applied)
+        group.on_installed.append(self._end_waits)
+        host.links.calls.servers[group.id] = self._serve
+
+    def end(self) -> None:
+        """Read the replica no more."""
+        self.has_ended = True
+        self._host.links.calls.servers.pop(self.group.id, None)
+        self._end_waits()
+
+    @property
+    def is_voter(self) -> bool:
+        """False for a replica that is still being filled, or that knows of its removal."""
+        if self.group.meta.members is not self._voter_in:
+            members, own = self.group.status().members, self._host.identity.member
+            if own not in members.voters and own not in members.outgoing:
+                return False
+            self._voter_in = self.group.meta.members
+        return True
+
+    def query(self, query: Any) -> Any:
+        """Answer a query from the applied state."""
+        found = self.group.query(query)
+        if type(query) is not ReadLoad:
+            return found
+        size = self.group.live_size() if query.stored else 0
+        return GroupLoad(
+            [key[:MAX_SAMPLE_BYTES] for key in found.stored], size, self._sampler.take(self._host.clock.now())
+        )
+
+    def prepare(self, seen: Index, query: Any, wait: Duration, ready: Ready) -> None:
+        """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""
+        if self.has_ended:
+            ready(NotExecuted("the replica has left this node"))
+        elif self.group.applied < seen:
+            # This makes the leader announce the commit index at once, instead of with its next heartbeat.
+            self.group.read_index(lambda error: ready(error) if error else self.prepare(seen, query, wait, ready))
+        elif wait and self.group.query(query):
+            self._waiting.setdefault(query, {})[ready] = None
+            self._host.clock.call_at(self._host.clock.now() + wait, partial(self._end_wait, query, ready))
+        else:
+            ready(None)
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        self._sampler.observe(outcome.changes)
+        if self._waiting:
+            self._end_waits()
+
+    def _end_waits(self) -> None:
+        for query in [query for query in self._waiting if self.has_ended or not self.group.query(query)]:
+            for ready in self._waiting.pop(query):
+                ready(None)
+
+    def _end_wait(self, query: Any, ready: Ready) -> None:
+        waiting = self._waiting.get(query)
+        if waiting is not None and ready in waiting and not self._host.stopped:
+            del waiting[ready]
+            if not waiting:
+                del self._waiting[query]
+            ready(None)
+
+    # Steps of other nodes.
+
+    def _serve(self, request: bytes, respond: Respond) -> None:
+        try:
+            step = decode_step(request)
+            query = QUERY_DECODERS[step.query](step.body) if step.action is Action.ASK else None
+        except (DecodeError, IndexError):  # The caller may have a newer version.
+            respond(lambda: NO_REPLICA)
+            return
+        if not self.is_voter:
+            respond(lambda: NO_REPLICA)
+        elif step.action is Action.PROPOSE:
+            self.group.propose(
+                Request(step.body), lambda reply, error: respond(partial(self._result, step, reply or b"", error))
+            )
+        else:
+
+            def ready(error: OstrakaError | None) -> None:
+                respond(partial(self._answer, step, query, error))
+
+            if step.action is Action.READ_INDEX:
+                self.group.read_index(ready)
+            else:
+                self.prepare(step.seen, query, step.wait, ready)
+
+    def _answer(self, step: RemoteStep, query: Any, error: OstrakaError | None) -> bytes:
+        if self.has_ended:
+            return NO_REPLICA
+        try:
+            return self._result(step, b"" if error or query is None else encode(self.query(query)), error)
+        except StorageError:
+            raise
+        except Exception as unexpected:  # noqa: BLE001  As on the caller's node, it must end only this request.
+            self._host.say(f"an internal error has ended a query of another node: {unexpected!r}")
+            return self._result(step, b"", OutcomeUnknown("an internal error has ended the request"))
+
+    def _result(self, step: RemoteStep, body: bytes, error: OstrakaError | None) -> bytes:
+        group = self.group
+        if error is not None:
+            return encode(RemoteResult(_fate_of(error), str(error).encode(), 0, group.epoch, group.leader))
+        snapshot = self._snapshot_for(step) if self._is_ledger and not self.has_ended else b""
+        return encode(RemoteResult(Fate.DONE, body, group.applied, group.epoch, group.leader, snapshot, self._digest))
+
+    def _snapshot_for(self, step: RemoteStep) -> bytes:
+        """The encoded snapshot. A new range map may be large, so only a step that all works of a turn share gets it."""
+        snapshot: Snapshot = self.group.query(READ_CLOCK)
+        if snapshot is not self._snapshot:
+            self._snapshot, self._without_ranges = snapshot, encode(replace(snapshot, ranges=()))
+            if snapshot.ranges != self._ranges:
+                self._ranges, self._digest = snapshot.ranges, sha256(encode(snapshot.ranges)).digest()[:16]
+        if step.ranges == self._digest:
+            return self._without_ranges
+        return encode(snapshot) if step.action in (Action.READ_INDEX, Action.READ_CLOCK) else b""
+
+
+def _fate_of(error: OstrakaError) -> Fate:
+    if isinstance(error, Overloaded):
+        return Fate.OVERLOADED
+    return Fate.REFUSED if isinstance(error, NotExecuted) else Fate.UNKNOWN

@@ -1,0 +1,325 @@
+"""Routes from a node to the groups of a keyspace: each step goes to the local replica, or to one on another node.
+
+A local replica never goes back in time, and works rely on that. Two replicas do. So a route remembers the highest entry
+that this node has seen of its group, and no replica answers a query before it has applied this entry.
+
+Nearly every request needs the ledger's snapshot. So that the ledger does no work for each of them, its results carry
+the snapshot, the route keeps it, and all works of a turn share one read index.
+
+Evidence: tests/node/test_routes.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from ostraka.database.commands import VERSION_12
+from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded
+from ostraka.model.ids import MILLISECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
+from ostraka.model.requests import Request
+from ostraka.node.calls import PeerCall
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.keyspaces.local_replica import LocalReplica
+from ostraka.sharding.commands import OwnedRange, ReadClock, Snapshot, encode
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.remote_steps import (
+    ANSWER_DECODERS,
+    QUERY_NUMBERS,
+    Action,
+    Fate,
+    RemoteResult,
+    RemoteStep,
+    decode_result,
+    decode_snapshot,
+)
+
+Done = Callable[[Any, OstrakaError | None], None]
+"""Called once, with a result or with an error."""
+
+SNAPSHOT_LIFETIME: Final[Duration] = 100 * MILLISECOND
+"""The time for which a snapshot from another node serves works that need no fresh one."""
+CALLS_PER_TIMEOUT: Final = 5
+"""Number of calls that can time out, one after the other, within the time limit of a work."""
+ROUND_PAUSE: Final[Duration] = 50 * MILLISECOND
+"""The pause after all replicas have refused a step."""
+
+MUST_WAIT: Final = object()
+"""Stands for a result that is not known at once."""
+
+
+class Routes:
+    """The routes to all groups of one keyspace."""
+
+    def __init__(
+        self,
+        host: Host,
+        ledger: GroupId,
+        timeout: Duration,
+        version: Callable[[], int],
+        nodes_of: Callable[[GroupId], tuple[NodeId, ...]],
+    ) -> None:
+        """`OpenKeyspace` explains the arguments."""
+        self.host: Final = host
+        self.ledger: Final = ledger
+        self.timeout: Final = timeout
+        self.version: Final = version
+        self.nodes_of: Final = nodes_of
+        self._routes: Final[dict[GroupId, GroupRoute]] = {}
+        self.has_ended = False
+
+    def end(self) -> None:
+        """Begin and serve no more steps, since the keyspace was deleted."""
+        self.has_ended = True
+        for route in list(self._routes.values()):
+            route.remove_replica()
+
+    def to(self, group: GroupId) -> GroupRoute:
+        """The route to a group, also to one that the ledger names before this node's catalog does."""
+        if group not in self._routes:
+            self._routes[group] = GroupRoute(self, group)
+        return self._routes[group]
+
+
+class GroupRoute:
+    """The route to one group."""
+
+    def __init__(self, routes: Routes, group: GroupId) -> None:
+        self.seen: Index = 0  # The highest entry that works have seen or required, apart from the local replica's.
+        self._had_read_index = False
+        self._routes: Final = routes
+        self._host: Final = routes.host
+        self._group: Final = group
+        self._replica: LocalReplica | None = None
+        self._epoch: Epoch = 0
+        self._leader: NodeId = 0
+        self._avoided: NodeId = 0  # The last node that has failed, or that had no leader.
+        self._shared: Final[dict[Action, _OpenStep]] = {}  # The last read index, and the last request for a snapshot.
+        self._snapshot = Snapshot(0, {}, ())
+        self._snapshot_index: Index = -1
+        self._snapshot_expiry: Instant = 0
+        self._digest = b""  # That of the snapshot's range map.
+
+    def add_replica(self, group: Group) -> None:
+        self._replica = LocalReplica(self._host, group, group.id == self._routes.ledger)
+
+    def remove_replica(self) -> None:
+        replica = self._replica
+        if replica is not None:
+            self._note_local(replica)
+            self._replica = None
+            replica.end()
+
+    def _note_local(self, replica: LocalReplica) -> None:
+        """Make sure that other replicas show at least what the local one has shown."""
+        self.require(replica.group.applied)
+
+    def local(self) -> LocalReplica | None:
+        """The local replica, if steps go to it. Members below command version 12 serve no steps of others."""
+        replica, routes = self._replica, self._routes
+        if replica is None:
+            return None
+        nodes = routes.nodes_of(self._group)
+        if not nodes or (self._host.identity.member in nodes and replica.is_voter) or routes.version() < VERSION_12:
+            return replica
+        self._note_local(replica)
+        return None
+
+    @property
+    def leader(self) -> NodeId:
+        """The group's leader, as far as this node knows; 0: none."""
+        replica = self.local()
+        return self._leader if replica is None else replica.group.leader
+
+    @property
+    def epoch(self) -> Epoch:
+        """The group's epoch, as far as this node knows."""
+        return self._epoch if self._replica is None else max(self._epoch, self._replica.group.epoch)
+
+    @property
+    def has_been_current(self) -> bool:
+        """True if queries show at least what was committed when this node started."""
+        replica = self._replica
+        return self._had_read_index or (replica is not None and not replica.group.read_waiters.is_behind)
+
+    def last_snapshot(self) -> Snapshot:
+        """The ledger's newest snapshot on this node, of any age. If there is none, its timestamp is 0."""
+        replica = self._replica
+        if replica is None or replica.group.applied < self._snapshot_index:
+            return self._snapshot
+        snapshot: Snapshot = replica.query(READ_CLOCK)
+        return snapshot
+
+    # Steps.
+
+    def require(self, index: Index) -> None:
+        """Let later queries show this committed entry."""
+        self.seen = max(self.seen, index)
+
+    def ask_now(self, query: Any, needed: Index = 0) -> Any:
+        """The answer to a query, or `MUST_WAIT`. `needed`: an entry that a data group must have applied."""
+        replica = self.local()
+        if replica is not None:
+            return replica.query(query) if replica.group.applied >= max(self.seen, needed) else MUST_WAIT
+        is_known = type(query) is ReadClock and self._snapshot_index >= self.seen
+        return self._snapshot if is_known and self._host.clock.now() < self._snapshot_expiry else MUST_WAIT
+
+    def ask(self, query: Any, wait: Duration, done: Done) -> None:
+        """Answer a query. `wait`: while the answer is True, wait for up to this time."""
+        if type(query) is ReadClock:
+            self._share(Action.READ_CLOCK, done)
+        else:
+            self._begin(Action.ASK, query, wait, done)
+
+    def read_index(self, done: Done) -> None:
+        """Let later queries show all that was committed before this call."""
+        self._share(Action.READ_INDEX, done)
+
+    def propose(self, payload: bytes, done: Done) -> None:
+        """Propose a command. `done` gets the encoded reply, NotExecuted or OutcomeUnknown."""
+        self._begin(Action.PROPOSE, payload, 0, done)
+
+    def _share(self, action: Action, done: Done) -> None:
+        # A call that has left may get an older state than this step needs.
+        step = self._shared.get(action)
+        if step is not None and step.call is not None and step.call.is_queued and step.seen == self.seen:
+            step.waiting.append(done)
+        else:
+            self._shared[action] = self._begin(action, READ_CLOCK, 0, done)
+
+    def _begin(self, action: Action, subject: Any, wait: Duration, done: Done) -> _OpenStep:
+        step = _OpenStep(action, subject, wait, self._host.clock.now() + wait + self._routes.timeout // 2, done)
+        self._try(step)
+        return step
+
+    def _try(self, step: _OpenStep) -> None:
+        """Give a step to the best replica that has not failed it."""
+        replica = self.local()
+        if replica is None:
+            self._call(step)
+        elif step.action is Action.PROPOSE:
+            replica.group.propose(Request(step.subject), partial(self._on_local_result, step, replica))
+        elif step.action is Action.READ_INDEX:
+            replica.group.read_index(partial(self._on_local_result, step, replica, None))
+        else:
+            replica.prepare(self.seen, step.subject, step.wait, partial(self._on_prepared, step, replica))
+
+    def _on_prepared(self, step: _OpenStep, replica: LocalReplica, error: OstrakaError | None) -> None:
+        if replica.has_ended:
+            self._try(step)
+        else:
+            self._on_local_result(step, replica, None if error else replica.query(step.subject), error)
+
+    def _on_local_result(self, step: _OpenStep, replica: LocalReplica, result: Any, error: OstrakaError | None) -> None:
+        if replica.has_ended:
+            self._note_local(replica)
+        if isinstance(error, NotExecuted) and not self._host.stopped and replica is not self.local():
+            self._try(step)
+        else:
+            step.end(result, error)
+
+    # Other nodes.
+
+    def _call(self, step: _OpenStep) -> None:
+        host, now = self._host, self._host.clock.now()
+        if now >= step.deadline or self._routes.has_ended:
+            step.end(None, NotLeader(f"no replica of the group {self._group} can serve: {step.problem}"))
+            return
+        node = self._choose(step.failed)
+        if not node:
+            step.failed.clear()
+            host.clock.call_at(now + ROUND_PAUSE, partial(host.attempt, partial(self._try, step)))
+            return
+        body = step.subject if step.action is Action.PROPOSE else encode(step.subject)
+        query = QUERY_NUMBERS[type(step.subject)] if step.action is Action.ASK else 0
+        request = encode(RemoteStep(step.action, self.seen, self._digest, body, query, step.wait))
+        timeout = step.wait + self._routes.timeout // CALLS_PER_TIMEOUT
+        answered = partial(self._on_answer, step, node, self._snapshot.ranges)
+        step.seen, step.call = self.seen, host.links.calls.to(node).call(self._group, request, timeout, answered)
+
+    def _choose(self, failed: list[NodeId]) -> NodeId:
+        """The node for the next call; 0: all have failed. The leader is best, but each replica can reach it."""
+        host, best, best_rank = self._host, 0, -1
+        for node in (self._leader, *self._routes.nodes_of(self._group)):
+            if node and node != host.identity.member and node not in failed:
+                is_ready, is_trusted = host.links.calls.to(node).is_ready(), node != self._avoided
+                if is_ready and is_trusted:
+                    return node
+                rank = 4 * is_ready + 2 * (node in host.connected) + is_trusted
+                if rank > best_rank:
+                    best, best_rank = node, rank
+        return best
+
+    def _on_answer(self, step: _OpenStep, node: NodeId, ranges: tuple[OwnedRange, ...], answer: bytes | None) -> None:
+        """`ranges`: the range map whose digest the call has named."""
+        fate = Fate.UNKNOWN if answer is None else Fate.REFUSED
+        if answer:
+            result = decode_result(answer)
+            self._note_leader(node, result)
+            if result.fate is Fate.DONE:
+                self._note_state(result, ranges)
+                step.end(self._value_of(step, result), None)
+                return
+            fate, step.problem = result.fate, result.body.decode()
+        if fate is Fate.OVERLOADED:
+            step.end(None, Overloaded(step.problem))
+            return
+        self._avoided = node
+        if fate is Fate.UNKNOWN and step.action is Action.PROPOSE:
+            step.end(None, OutcomeUnknown(f"the group {self._group} has not told the outcome"))
+        else:
+            step.failed.append(node)
+            self._try(step)
+
+    def _note_leader(self, node: NodeId, result: RemoteResult) -> None:
+        if not result.leader or result.epoch < self._epoch:  # The replica may be cut off or removed, and stay stale.
+            self._avoided = node
+        else:
+            self._epoch, self._leader = result.epoch, result.leader
+            if self._avoided == result.leader:
+                self._avoided = 0
+
+    def _note_state(self, result: RemoteResult, ranges: tuple[OwnedRange, ...]) -> None:
+        self.require(result.applied)
+        if result.snapshot and result.applied >= self._snapshot_index:
+            self._snapshot_expiry = self._host.clock.now() + SNAPSHOT_LIFETIME
+            if result.applied > self._snapshot_index:
+                snapshot = decode_snapshot(result.snapshot)
+                self._snapshot = snapshot if snapshot.ranges else replace(snapshot, ranges=ranges)
+                self._snapshot_index, self._digest = result.applied, result.ranges
+
+    def _value_of(self, step: _OpenStep, result: RemoteResult) -> Any:
+        if step.action is Action.PROPOSE:
+            return result.body
+        if step.action is Action.ASK:
+            return ANSWER_DECODERS[QUERY_NUMBERS[type(step.subject)]](result.body)
+        if step.action is Action.READ_CLOCK:
+            return self._snapshot
+        self._had_read_index = True
+        return None
+
+
+class _OpenStep:
+    """A step on its way through the replicas, until one of them has carried it out."""
+
+    __slots__ = ("action", "call", "deadline", "failed", "problem", "seen", "subject", "wait", "waiting")
+
+    def __init__(self, action: Action, subject: Any, wait: Duration, deadline: Instant, done: Done) -> None:
+        self.action: Final = action
+        self.subject: Final = subject  # The encoded command, or the query.
+        self.wait: Final = wait
+        self.deadline: Final = deadline  # No call begins later.
+        self.waiting = [done]
+        self.call: PeerCall | None = None  # The last call.
+        self.seen: Index = 0  # The entry that the last call requires.
+        self.failed: Final[list[NodeId]] = []
+        self.problem = "none can be reached from here"
+
+    def end(self, result: Any, error: OstrakaError | None) -> None:
+        waiting, self.waiting, self.call = self.waiting, [], None
+        for done in waiting:
+            done(result, error)

@@ -1,0 +1,60 @@
+"""Queries on the history of a data group, for nodes that don't apply its entries themselves."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import Final
+
+from ostraka.database import mvcc
+from ostraka.database.commands import KeyValue, Range, RangeDone
+from ostraka.model.machine import TableView
+from ostraka.sharding.commands import ReadChanges, Timestamp
+from ostraka.sharding.groups.locks import contains
+
+ROW_BYTES: Final = 256
+"""The size with which each change counts towards the limit of a page, besides its key and values."""
+MAX_PREVIOUS_BYTES: Final = 64 << 20
+"""Size of a page above which further previous values are `UNREAD`. Only a single revision can be that large."""
+
+
+def read_changes(
+    table: TableView, query: ReadChanges, compacted: Timestamp
+) -> tuple[list[tuple[KeyValue, KeyValue | None]], Timestamp]:
+    """The fields `changes` and `upto` of a `ChangePage`."""
+    if query.first < compacted:
+        return [], query.first - 1
+    starts = [keys.start for keys in query.ranges]
+    changes: list[tuple[KeyValue, KeyValue | None]] = []
+    latest: dict[bytes, KeyValue] = {}
+    size = revision = 0
+    for pair in mvcc.history(table, query.first):
+        if pair.mod_revision > query.last:
+            break
+        if size >= query.max_bytes and pair.mod_revision != revision:
+            return changes, revision
+        revision = pair.mod_revision
+        size += ROW_BYTES + len(pair.key) + len(pair.value)
+        if contains(query.ranges[bisect_right(starts, pair.key) - 1], pair.key):
+            old: KeyValue | None = None
+            if query.with_previous and pair.version != 1:
+                is_full = size > MAX_PREVIOUS_BYTES
+                old = mvcc.UNREAD if is_full else latest.get(pair.key) or _previous(table, pair, compacted)
+                size += 0 if old is None else len(old.value)
+            changes.append((pair, old))
+            latest[pair.key] = pair
+    return changes, query.last
+
+
+def _previous(table: TableView, pair: KeyValue, compacted: Timestamp) -> KeyValue | None:
+    found = mvcc.read(table, Range(pair.key, revision=pair.mod_revision - 1), pair.mod_revision, compacted)
+    return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None
+
+
+def sample_keys(table: TableView, newest: Timestamp, count: int) -> list[bytes]:
+    """The keys of up to `count` versions, from all parts of the history."""
+    keys: list[bytes] = []
+    revision = 0
+    while len(keys) < count and (pair := next(mvcc.history(table, revision), None)) is not None:
+        revision = pair.mod_revision + 1 + (newest - pair.mod_revision) // (count - len(keys))
+        keys.append(pair.key)
+    return keys

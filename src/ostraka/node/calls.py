@@ -7,7 +7,7 @@ ticket that it has given to this caller. A restart makes all tickets invalid.
 All calls of a turn to one node share a frame, and so do the answers. Only `WINDOW_BYTES` are on their way in each
 direction, so that calls can neither fill the memory nor delay the consensus messages on the same connection for long.
 
-Evidence: tests/node/test_calls.py.
+Evidence: tests/node/remote/test_calls.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ the groups that own the watched keys in the snapshot, once their committed write
 history, so its owner has all of its changes, and a move neither loses nor repeats one. The groups keep no state for a
 feed, so any replica can answer the next question. The snapshot also shows which groups were idle: they get none.
 
-Evidence: tests/node/test_pulled_feed.py.
+Evidence: tests/node/remote/test_pulled_feed.py.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ that this node has seen of its group, and no replica answers a query before it h
 Nearly every request needs the ledger's snapshot. So that the ledger does no work for each of them, its results carry
 the snapshot, the route keeps it, and all works of a turn share one read index.
 
-Evidence: tests/node/test_routes.py.
+Evidence: tests/node/remote/test_routes.py.
 """
 
 from __future__ import annotations

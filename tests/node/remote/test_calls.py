@@ -1,0 +1,103 @@
+"""Calls between nodes are carried out at most once, end exactly once, and use little memory."""
+
+import random
+from collections import Counter
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.node.calls import NO_REPLICA, WINDOW_BYTES, PeerCalls
+from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.host_core import HostCore
+from ostraka.node.metrics import NodeMetrics
+from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.transport import wire
+from tests.node.small_cluster import Disk, Loop
+
+
+class Pair:
+    """Node 1 calls node 2. `delays` returns the milliseconds after which each copy of a frame arrives."""
+
+    def __init__(self, dice, delays=lambda: [1], answer=lambda request: request):
+        self.loop, self.dice, self.delays, self.answer = Loop(), dice, delays, answer
+        self.hosts, self.ends, self.served, self.answers, self.sizes = {}, {}, Counter(), {}, []
+        self.start(1)
+        self.start(2)
+
+    def start(self, node):
+        if node in self.hosts:
+            self.hosts[node].stopped = True
+        network, store = SimpleNamespace(send=partial(self.send, node)), MemoryStore(self.loop.call_soon)
+        self.hosts[node] = HostCore(
+            self.loop, Disk(self.loop), store, network, self.dice, {}, NodeMetrics(), FlushPolicy(), 0, print, print
+        )
+        self.ends[node] = PeerCalls(self.hosts[node], lambda node: None)
+        self.ends[node].servers[7] = self.serve
+
+    def send(self, sender, to, frame, channel=0):
+        self.sizes.append(len(frame))
+        for delay in self.delays():
+            self.after(delay, lambda: self.ends[to].received(sender, wire.decode_frame(frame)))
+
+    def after(self, milliseconds, act):
+        self.loop.call_at(self.loop.time + milliseconds * MILLISECOND, act)
+
+    def serve(self, request, respond):
+        self.served[request] += 1
+        respond(partial(self.answer, request))
+
+    def call(self, request):
+        self.ends[1].to(2).call(7, request, SECOND, self.answers.setdefault(request, []).append)
+
+    def finish(self):
+        """Run until no timer is left."""
+        while self.loop.heap:
+            self.loop.turn()
+
+
+@pytest.mark.parametrize("restarted", [(2,), (1, 2)])
+def test_a_call_is_carried_out_at_most_once_whatever_happens_to_frames_and_nodes(restarted):
+    dice = random.Random(1)
+    pair = Pair(dice, lambda: [dice.choice([1, 1, 2, 5, 30, 1500]) for _ in range(dice.choice([0, 1, 1, 1, 2, 3]))])
+    for number in range(3000):
+        pair.after(5 * number, partial(pair.call, b"%d" % number))
+    for _ in range(30):
+        pair.after(dice.randrange(15_000), partial(pair.start, dice.choice(restarted)))
+        pair.after(dice.randrange(15_000), lambda: pair.ends[1].link_down(2))
+    pair.finish()
+    assert set(pair.served.values()) == {1}
+    ends = Counter()
+    for request, answers in pair.answers.items():
+        assert answers in ([request], [None], [NO_REPLICA]) or (not answers and 1 in restarted)
+        assert answers != [NO_REPLICA] or request not in pair.served
+        ends[repr(answers) if answers != [request] else "answered"] += 1
+    assert min(ends["answered"], ends["[None]"], ends["[b'']"]) > 10
+
+
+def test_the_calls_of_a_turn_share_a_frame_and_so_do_their_answers():
+    pair = Pair(random.Random(1))
+    for number in range(100):
+        pair.call(b"%d" % number)
+    pair.finish()
+    assert len(pair.served) == 100 and len(pair.sizes) == 4, "the first two frames are for the ticket"
+
+
+@pytest.mark.parametrize(("asked", "answered"), [(1, 1 << 20), (1 << 20, 1)])
+def test_large_calls_and_answers_wait_for_the_window(asked, answered):
+    pair = Pair(random.Random(1), answer=lambda request: bytes(answered))
+    for number in range(20):
+        pair.call(bytes([number]) * asked)
+    pair.finish()
+    assert list(pair.answers.values()) == [[bytes(answered)]] * 20
+    assert max(pair.sizes) < WINDOW_BYTES + 1000
+
+
+def test_calls_go_on_after_a_whole_window_was_lost():
+    pair = Pair(random.Random(1), answer=lambda request: bytes(WINDOW_BYTES) if request == b"large" else request)
+    pair.delays = lambda: [] if pair.sizes[-1] > WINDOW_BYTES else [1]
+    for place, request in enumerate((b"large", b"second", b"third")):
+        pair.after(2000 * place, partial(pair.call, request))
+    pair.finish()
+    assert (pair.answers[b"large"], pair.answers[b"third"]) == ([None], [b"third"])

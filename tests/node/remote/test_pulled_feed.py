@@ -1,0 +1,169 @@
+"""Watches on a node without replicas get each change once, in order, and ask only the groups that have it."""
+
+import random
+from contextlib import suppress
+
+import pytest
+
+from ostraka.database import commands as c
+from ostraka.database.watches.watch import EventFilter, Watcher, Watchers, WatchLimits
+from ostraka.database.watches.watch_index import interval_of
+from ostraka.errors import Refused
+from ostraka.node.keyspaces import pulled_feed
+from ostraka.node.keyspaces.pulled_feed import PulledFeed
+from ostraka.sharding.commands import BeginMove, Decide
+from ostraka.sharding.permissions import permitted, require
+from ostraka.sharding.steps import Propose
+
+from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
+from .test_routes import LOCK, TXN
+
+
+class Watches:
+    """The watches of node 5."""
+
+    full, permissions = False, 0
+
+    def __init__(self, cluster):
+        self.cluster, self.events = cluster, {}
+        self.watchers = Watchers(self, 0, WatchLimits())
+        self.feed = PulledFeed(
+            cluster.at(5),
+            self.publish,
+            self.restart,
+            lambda: self.permissions,
+            self.watchers.intervals,
+            lambda: self.watchers.count > 0,
+        )
+        self.previous_value = self.feed.previous_value
+
+    def watch(self, key, end=b"", start=0):
+        """Returns the list of its events, each as revision, key, previous value and new value."""
+        watcher = Watcher(interval_of(key, end), EventFilter(prev_kv=True), start, self.cluster.at(5).revision, self)
+        self.events[watcher] = []
+        self.watchers.add(watcher)
+        self.feed.advance()
+        self.cluster.loop.call_soon(self.turn)
+        return self.events[watcher]
+
+    def turn(self):
+        while self.watchers.turn():
+            pass
+
+    def publish(self, changes, revision):
+        self.watchers.add_changes(changes)
+        self.watchers.revision = revision
+        self.cluster.loop.call_soon(self.turn)
+
+    def restart(self, revision):
+        self.watchers.replace_state(revision)
+        self.cluster.loop.call_soon(self.turn)
+
+    def read_history(self, first):
+        return self.feed.read_history(first, 0, 0)
+
+    def deliver(self, watcher, batch):
+        self.events[watcher] += [
+            (e.revision, e.key, e.old and e.old.value, e.new and e.new.value) for e in batch.changes
+        ]
+        return 1
+
+    def compacted(self, watcher, revision):
+        self.events[watcher].append(f"compacted at {revision}")
+
+
+@pytest.mark.parametrize(("page_bytes", "intervals"), [(1, 256), (1 << 18, 2)])
+def test_moves_neither_lose_nor_repeat_an_event(cluster, monkeypatch, page_bytes, intervals):
+    monkeypatch.setattr(pulled_feed, "PAGE_BYTES", page_bytes)
+    monkeypatch.setattr(pulled_feed, "MAX_INTERVALS", intervals)
+    dice, watches, coordinator = random.Random(page_bytes), Watches(cluster), cluster.at(4).coordinator
+    first, values, expected, found = cluster.at(5).revision + 1, dict.fromkeys((b"a", b"k", b"x"), b"0"), [], []
+    cluster.replace(MIDDLE, 5, 1, 4)
+    for number in range(60):
+        if number % 10 == 0:
+            start = dice.choice([b"a", b"k", b"x"])
+            found.append((start, watches.watch(start, b"z", first)))
+            owned = dice.choice(cluster.run(4, coordinator.snapshot()).ranges)
+            with suppress(Refused):
+                cluster.run(4, coordinator.change_ranges(BeginMove(owned.start, owned.epoch, dice.choice([*NODES]))))
+        new = {
+            key: None if values[key] and dice.random() < 0.3 else b"%d" % number for key in dice.sample([*values], 2)
+        }
+        writes = tuple(c.DeleteRange(key) if value is None else c.Put(key, value) for key, value in new.items())
+        revision = cluster.run(4, coordinator.execute(c.Txn((), writes))).revision
+        expected += [(revision, key, values[key], new[key]) for key in sorted(new)]
+        values |= new
+        cluster.pause(dice.choice([0, 0, 300]))
+    cluster.wait(2)
+    assert sum(len(each.owners) - 1 for each in cluster.at(1).ledger.last_snapshot().ranges) >= 2
+    for start, events in found:
+        assert [each[0] for each in events] == sorted(each[0] for each in events)
+        assert sorted(events) == [each for each in expected if each[1] >= start]
+
+
+def test_only_groups_with_watched_changes_are_asked_and_the_revision_still_advances(cluster):
+    watches = Watches(cluster)
+    all_events = [watches.watch(b"k") for _ in range(20)]
+    cluster.pause(20)
+    cluster.put(1, b"k", b"1")
+    cluster.pause(100)
+    assert all(len(each) == 1 for each in all_events)
+    groups = [group for group, _ in cluster.steps_of(5)]
+    assert groups.count(MIDDLE) <= 5 and RIGHT not in groups
+    cluster.frames.clear()
+    revision = cluster.put(1, b"x", b"1").revision
+    cluster.pause(20)
+    assert {group for group, _ in cluster.steps_of(5)} == {LEDGER} and watches.watchers.revision >= revision
+    for watcher in watches.events:
+        watches.watchers.remove(watcher)
+    cluster.wait(2)
+    cluster.frames.clear()
+    cluster.wait(2)
+    assert not cluster.steps_of(5), "without watches, the feed sleeps"
+
+
+def test_a_commit_that_raises_no_needed_entry_is_not_missed(cluster):
+    events = Watches(cluster).watch(b"h", b"p")
+    prepared = cluster.run(2, step(LOCK))
+    cluster.put(2, b"m", b"1")
+    cluster.pause(50)
+    cluster.run(1, step(Propose(LEDGER, Decide(TXN, ((MIDDLE, prepared.index),)))))
+    cluster.pause(200)
+    assert [each[3] for each in events] == [b"1", b"locked"]
+
+
+def test_a_watch_that_begins_during_a_read_gets_its_changes(cluster):
+    watches = Watches(cluster)
+    watches.watch(b"k")
+    cluster.pause(20)
+    cluster.hold = lambda sender, to, frame: (sender, to) == (2, 5)
+    both = c.Txn((), (c.Put(b"k", b"1"), c.Put(b"x", b"1")))
+    revision = cluster.run(1, cluster.at(1).coordinator.execute(both)).revision
+    cluster.pause(20)
+    events = watches.watch(b"x", start=revision)
+    cluster.release()
+    cluster.pause(100)
+    assert events == [(revision, b"x", b"0", b"1")]
+
+
+def test_events_wait_for_the_newest_permissions(cluster):
+    watches = Watches(cluster)
+    events = watches.watch(b"k")
+    cluster.run(1, require(LEDGER, 7))
+    cluster.run(1, permitted(LEDGER, 7, cluster.at(1).coordinator.execute(c.Put(b"k", b"1"))))
+    cluster.pause(200)
+    assert not events
+    watches.permissions = 7
+    cluster.pause(200)
+    assert len(events) == 1
+
+
+def test_a_watch_that_a_compaction_has_overtaken_is_told_so(cluster):
+    events = Watches(cluster).watch(b"k")
+    cluster.pause(20)
+    cluster.hold = lambda sender, to, frame: to == 5
+    *_, last = [cluster.put(1, b"k", value).revision for value in (b"1", b"2")]
+    cluster.run(1, cluster.at(1).coordinator.compact(last))
+    cluster.release()
+    cluster.pause(100)
+    assert events == [f"compacted at {last}"]

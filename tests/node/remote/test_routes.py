@@ -1,0 +1,213 @@
+"""A node without replicas serves a keyspace, and never sees a group go back in time."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+import ostraka
+from ostraka.database import commands as c
+from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.model.ids import SECOND
+from ostraka.sharding.commands import Decide, HasLocks, Prepare, ReadKeys, ReadOutcomes, Resolve, Split, TxnId, Write
+from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
+from ostraka.sharding.reads import READ_CLOCK, read_keys
+from ostraka.sharding.remote_steps import ANSWER_TYPES, Action, decode_result
+from ostraka.sharding.steps import Ask, Propose, Released
+from ostraka.transport import wire
+
+from .spread import LEDGER, MIDDLE, step
+
+TXN = TxnId(1, 9, 9, 9)
+LOCK = Propose(MIDDLE, Prepare(TXN, 1, (), (Write(b"k", b"locked", 0),)))
+
+
+def lag(cluster, node, group):
+    """Let a replica get no messages of its group."""
+    cluster.hold = lambda sender, to, frame: to == node and getattr(frame, "group", 0) == group
+
+
+def only_reach(cluster, caller, callee):
+    """Let a node's calls reach only one node."""
+    held = cluster.hold
+    cluster.hold = lambda sender, to, frame: (
+        held(sender, to, frame) or (sender == caller and to != callee and isinstance(frame, wire.Calls))
+    )
+    for node in cluster.nodes:
+        cluster.nodes[caller].host.links.calls.link_down(node)
+    cluster.nodes[caller].host.links.calls.to(callee).ask_for_ticket()
+    cluster.pause(1)
+
+
+def test_a_node_without_replicas_reads_writes_and_compacts(cluster):
+    coordinator = cluster.at(5).coordinator
+    assert not cluster.at(5).groups
+    cluster.put(1, b"k", bytes(100_000))
+    assert cluster.run(5, coordinator.execute(c.Put(b"k", b"1", prev_kv=True))).previous.value == bytes(100_000)
+    done = cluster.run(5, coordinator.execute(c.Txn((), (c.DeleteRange(b"a", b"l"), c.Put(b"y", b"2")))))
+    assert [each.key for each in cluster.run(5, coordinator.read(c.Range(b"\0", b"\0"))).kvs] == [b"x", b"y"]
+    cluster.run(5, coordinator.compact(done.revision))
+    assert "compacted" in cluster.run(5, coordinator.read(c.Range(b"x"), done.revision - 1)).message
+
+
+def test_a_lagging_replica_waits_for_what_the_node_has_seen(cluster):
+    lag(cluster, 4, MIDDLE)
+    cluster.run(5, step(LOCK))
+    only_reach(cluster, 5, 4)
+    asked = cluster.launch(5, step(Ask(MIDDLE, HasLocks(TXN))))
+    cluster.pause(10)
+    cluster.release()
+    assert cluster.until(lambda: asked) == [True]
+
+
+def test_a_lagging_replica_waits_for_what_a_former_local_one_has_shown(cluster):
+    lag(cluster, 4, MIDDLE)
+    cluster.run(3, step(LOCK))
+    cluster.at(3).remove_replica(MIDDLE)
+    only_reach(cluster, 3, 4)
+    asked = cluster.launch(3, step(Ask(MIDDLE, HasLocks(TXN))))
+    cluster.pause(10)
+    cluster.release()
+    assert cluster.until(lambda: asked) == [True]
+
+
+def test_a_new_local_replica_waits_for_what_others_have_shown(cluster):
+    group = cluster.at(4).groups[MIDDLE]
+    cluster.at(4).remove_replica(MIDDLE)
+    lag(cluster, 4, MIDDLE)
+    cluster.run(4, step(LOCK))
+    cluster.at(4).add_replica(group)
+    asked = cluster.launch(4, step(Ask(MIDDLE, HasLocks(TXN))))
+    cluster.release()
+    assert cluster.until(lambda: asked) == [True]
+
+
+def test_a_lagging_replica_waits_for_the_entry_that_the_snapshot_needs(cluster):
+    lag(cluster, 3, MIDDLE)
+    cluster.put(2, b"k", b"new")
+    only_reach(cluster, 5, 3)
+    read = cluster.launch(5, cluster.at(5).coordinator.read(c.Range(b"k")))
+    cluster.pause(10)
+    cluster.release()
+    assert cluster.until(lambda: read)[0].kvs[0].value == b"new"
+
+
+def test_outcomes_come_from_a_ledger_that_is_as_new_as_the_snapshot(cluster):
+    lag(cluster, 3, LEDGER)
+    prepared = cluster.run(2, step(LOCK))
+    outcome = cluster.run(1, step(Propose(LEDGER, Decide(TXN, ((MIDDLE, prepared.index),)))))
+    snapshot = cluster.run(5, cluster.at(5).coordinator.snapshot())
+    only_reach(cluster, 5, 3)
+    asked = cluster.launch(5, step(Ask(LEDGER, ReadOutcomes((TXN,)))))
+    read = cluster.launch(5, read_keys(LEDGER, MIDDLE, snapshot, ReadKeys([(b"k", snapshot.timestamp)])))
+    cluster.pause(10)
+    cluster.release()
+    assert cluster.until(lambda: asked) == [(outcome,)]
+    assert cluster.until(lambda: read)[0][0].kvs[0].value == b"locked"
+
+
+def test_a_proposal_whose_connection_breaks_has_an_unknown_outcome(cluster):
+    cluster.hold = lambda sender, to, frame: isinstance(frame, wire.Answers)
+    proposed = cluster.launch(5, step(LOCK))
+    cluster.pause(20)
+    cluster.disconnect(5)
+    assert type(cluster.until(lambda: proposed)[0]) is OutcomeUnknown
+    assert cluster.at(2).groups[MIDDLE].query(HasLocks(TXN))
+
+
+def test_a_proposal_that_has_not_left_is_never_executed(cluster):
+    cluster.disconnect(5)
+    with pytest.raises(NotExecuted, match="no replica of the group 3 can serve: none can be reached"):
+        cluster.run(5, step(LOCK))
+    cluster.connect(5)
+    cluster.pause(200)
+    assert not cluster.at(2).groups[MIDDLE].query(HasLocks(TXN))
+
+
+def test_the_readers_of_a_turn_share_a_snapshot_and_a_frame_for_each_node(cluster):
+    reads = [cluster.launch(5, cluster.at(5).coordinator.read(c.Range(key))) for key in (b"k", b"x") * 50]
+    cluster.until(lambda: all(reads))
+    assert [each.action for group, each in cluster.steps_of(5) if group == LEDGER] == [Action.READ_INDEX]
+    assert [to for sender, to, _ in cluster.frames if sender == 5] == [1, 2, 3]
+
+
+def test_a_reader_shares_no_read_index_that_has_left(cluster):
+    cluster.hold = lambda sender, to, frame: to == 5
+    cluster.launch(5, cluster.at(5).coordinator.snapshot())
+    cluster.pause(10)
+    revision = cluster.put(1, b"a", b"new").revision
+    later = cluster.launch(5, cluster.at(5).coordinator.snapshot())
+    cluster.release()
+    assert cluster.until(lambda: later)[0].timestamp >= revision
+
+
+def test_the_range_map_travels_only_after_a_change(cluster):
+    cluster.run(1, cluster.at(1).coordinator.change_ranges(Split(b"boundary")))
+    for _ in range(3):
+        cluster.put(5, b"k", b"1")
+        assert len(cluster.run(5, cluster.at(5).coordinator.snapshot()).ranges) == 4
+    results = [decode_result(each) for _, to, frame in cluster.frames if to == 5 for _, each in frame.answers]
+    assert sum(b"boundary" in each.snapshot for each in results) == 1
+
+
+def test_a_kept_snapshot_expires(cluster):
+    revision = cluster.put(1, b"a", b"new").revision
+    cluster.pause(100)
+    assert cluster.run(5, step(Ask(LEDGER, READ_CLOCK))).timestamp >= revision
+
+
+def test_a_step_goes_on_elsewhere_if_its_replica_vanishes(cluster):
+    cluster.run(4, step(LOCK))
+    only_reach(cluster, 5, 4)
+    waits = [cluster.launch(node, step(Released(MIDDLE, TXN, SECOND))) for node in (4, 5)]
+    cluster.pause(10)
+    cluster.release()
+    cluster.at(4).remove_replica(MIDDLE)
+    cluster.pause(10)
+    assert not any(waits)
+    cluster.run(2, step(Propose(MIDDLE, Resolve(((TXN, 0),)))))
+    cluster.until(lambda: all(waits))
+    assert waits == [[True], [True]]
+
+
+def test_all_nodes_serve_while_replicas_move_and_a_leader_dies(cluster):
+    cluster.replace(LEDGER, 4, 5, 3)
+    cluster.replace(MIDDLE, 5, 1, 4)
+    for number in range(40):
+        if number == 30:
+            assert set(cluster.at(5).groups) == {LEDGER, MIDDLE} and not cluster.at(2).groups
+            cluster.kill(5)
+        cluster.put(1 + number % 4, b"k", b"%d" % number)
+        assert cluster.get(1 + number % 3, b"k") == b"%d" % number
+        cluster.pause(200)
+
+
+def test_a_kept_snapshot_outlives_neither_permissions_nor_the_keyspace(cluster):
+    coordinator = cluster.at(5).coordinator
+    cluster.run(4, require(LEDGER, 7))
+    for work in (coordinator.read(c.Range(b"k")), coordinator.execute(c.Put(b"k", b"1"))):
+        with pytest.raises(PermissionsChanged):
+            cluster.run(5, permitted(LEDGER, 6, work))
+    cluster.run(4, close(LEDGER))
+    with pytest.raises(NotExecuted, match="deleted"):
+        cluster.get(5, b"k")
+
+
+def test_the_balancer_sees_the_writes_of_groups_on_other_nodes(cluster):
+    for _ in range(3):
+        puts = [
+            cluster.launch(5, cluster.at(5).coordinator.execute(c.Put(b"k%d" % n, bytes(20_000)))) for n in range(99)
+        ]
+        cluster.wait(10)
+        assert all(puts)
+    assert len(cluster.at(1).ledger.last_snapshot().ranges) > 3
+
+
+def test_each_query_that_the_source_asks_can_travel():
+    asked = set()
+    for path in Path(ostraka.__file__).parent.rglob("*.py"):
+        if "ostraka.sharding.steps" in (text := path.read_text()):
+            calls = [each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Call)]
+            queries = [each.args[1] for each in calls if getattr(each.func, "id", "") in ("Ask", "ask")]
+            asked |= {ast.unparse(each.func) for each in queries if isinstance(each, ast.Call)}
+    assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in ANSWER_TYPES}

@@ -15,7 +15,7 @@ from ostraka.model.ids import Duration, Epoch, Index, NodeId
 from ostraka.sharding import commands as c
 
 ANSWER_TYPES: Final[dict[type, Any]] = {
-    c.ReadOutcomes: tuple[c.Outcome | c.Forgotten | None, ...],
+    c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.Forgotten | None, ...],
     c.ReadRequest: c.ExecutedBefore | c.Forgotten | None,
     c.ReadAt: c.FoundAt | c.NotMine | Failure,
     c.ReadKeys: list[c.FoundAt | None],

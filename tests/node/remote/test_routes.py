@@ -9,14 +9,16 @@ import ostraka
 from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import SECOND
+from ostraka.sharding import balancing
 from ostraka.sharding.commands import Decide, HasLocks, Prepare, ReadKeys, ReadOutcomes, Resolve, Split, TxnId, Write
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
 from ostraka.sharding.reads import READ_CLOCK, read_keys
 from ostraka.sharding.remote_steps import ANSWER_TYPES, Action, decode_result
+from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
 from ostraka.transport import wire
 
-from .spread import LEDGER, MIDDLE, step
+from .spread import LEDGER, MIDDLE, RIGHT, step
 
 TXN = TxnId(1, 9, 9, 9)
 LOCK = Propose(MIDDLE, Prepare(TXN, 1, (), (Write(b"k", b"locked", 0),)))
@@ -201,6 +203,20 @@ def test_the_balancer_sees_the_writes_of_groups_on_other_nodes(cluster):
         cluster.wait(10)
         assert all(puts)
     assert len(cluster.at(1).ledger.last_snapshot().ranges) > 3
+
+
+def test_a_new_group_gets_its_share_of_the_stored_data_and_then_nothing_moves(cluster, monkeypatch):
+    monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)
+    for number in range(90):
+        cluster.put(5, b"%c%d" % (b"akx"[number % 3], number), bytes(10_000))
+    cluster.wait(10)
+    cluster.do(c.AddDataGroup(1, 3, (5, 4, 2)))
+    cluster.wait(60)
+    ranges = cluster.at(1).ledger.last_snapshot().ranges
+    pairs = cluster.run(3, cluster.at(3).coordinator.read(c.Range(b"\0", b"\0"))).kvs
+    assert len(pairs) == 93 and 12 <= sum(owner_of(ranges, each.key) == RIGHT + 1 for each in pairs) <= 30
+    cluster.wait(21)
+    assert [each.epoch for each in cluster.at(1).ledger.last_snapshot().ranges] == [each.epoch for each in ranges]
 
 
 def test_each_query_that_the_source_asks_can_travel():

@@ -34,7 +34,7 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import require
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.routing import owner_of
-from ostraka.sharding.steps import Work
+from ostraka.sharding.steps import Together, Work
 
 T = TypeVar("T")
 
@@ -188,6 +188,8 @@ class OpenKeyspace:
 
     def _tidy(self, permissions: int) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
+        needed = self.ledger.last_snapshot().needed
+        yield Together(tuple([self.coordinator.add_group(each) for each in self.keyspace.data if each not in needed]))
         yield from self.coordinator.tidy()
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:

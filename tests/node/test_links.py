@@ -16,7 +16,7 @@ def test_links_to_removed_members_end_once_the_change_is_final() -> None:
     everyone = dict(scene.network.members)
     assert sorted(everyone) == [1, 2, 3]
     scene.engine.members, scene.engine.configured = Members((1, 3), (4,)), 8
-    scene.host.links.address_of = {3: "http://moved", 4: "http://four"}.get
+    scene.host.links.directory.address_of = {3: "http://moved", 4: "http://four"}.get
     scene.does(effects.RoleChanged("follower", 1, 2), effects.MembersActive(scene.engine.members, 8))
     assert scene.network.members == {1: everyone[1], 2: everyone[2], 3: "http://moved", 4: "http://four"}
     assert scene.network.configured == 8
@@ -31,7 +31,7 @@ def test_links_to_removed_members_end_once_the_change_is_final() -> None:
 def test_a_new_member_keeps_its_initial_links_until_its_log_names_it() -> None:
     scene = Scene()
     scene.engine.members, scene.engine.configured = Members((5, 6)), 3  # The configuration of an old log entry.
-    scene.host.links.address_of = {5: "http://five"}.get
+    scene.host.links.directory.address_of = {5: "http://five"}.get
     scene.does(effects.MembersActive(scene.engine.members, 3))
     assert sorted(scene.network.members) == [1, 2, 3, 5, 6]
     assert scene.network.members[6] == "", "the address of member 6 is not known yet"
@@ -43,7 +43,7 @@ def test_a_new_member_keeps_its_initial_links_until_its_log_names_it() -> None:
 def test_the_network_uses_a_members_new_address() -> None:
     scene = Scene()
     scene.group.machine.moves = True  # type: ignore[attr-defined]
-    scene.host.links.address_of = {1: "http://one", 2: "http://moved", 3: "http://three"}.get
+    scene.host.links.directory.address_of = {1: "http://one", 2: "http://moved", 3: "http://three"}.get
     scene.does(effects.Commit((entry(1, b"x"),)))
     assert scene.network.members[2] == "http://moved"
 

@@ -15,7 +15,7 @@ FIVE = Members((1, 2, 3, 4, 5))
 
 def on_probation(checks: int = 1) -> Scene:
     scene = Scene(members=FIVE)
-    scene.host.links.probation = Probation(1, majority(FIVE.voters), checks)
+    scene.host.links.directory.probation = Probation(1, majority(FIVE.voters), checks)
     return scene
 
 
@@ -64,7 +64,7 @@ def test_with_pbft_one_answer_is_not_enough() -> None:
 
 def test_a_member_checks_the_disk_of_another() -> None:
     scene = Scene()
-    scene.host.links.check_disk = lambda member, disk, answer: answer(f"not {disk} of {member}")
+    scene.host.links.directory.check_disk = lambda member, disk, answer: answer(f"not {disk} of {member}")
     scene.host.links.received(2, wire.encode(wire.CheckDisk(1, 55)))
     assert [(to, frame) for to, frame, _ in scene.network.sent] == [(2, wire.DiskChecked(1, "not 55 of 2"))]
     scene.host.links.received(2, wire.encode(wire.DiskChecked(1, "")))  # This member did not ask.

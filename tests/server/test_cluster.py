@@ -381,6 +381,7 @@ def roster(world: World, *first: int) -> MemberLifecycle:
         version=1,  # Members need not announce this one.
         on_registered=world.said.append,
     )
+    world.host.links.directory = its.directory
     return its
 
 
@@ -413,7 +414,7 @@ def test_initial_members_register_their_urls_until_it_is_committed():
     world.host.ring()
     world.group.decide()
     assert listed(world) == [(ME, *URLS[ME], False), (OTHER, *URLS[OTHER], False)]
-    assert world.host.links.address_of(OTHER) == URLS[OTHER][0]
+    assert world.host.links.directory.address_of(OTHER) == URLS[OTHER][0]
 
 
 def test_each_member_publishes_its_name_until_it_is_committed():
@@ -434,14 +435,14 @@ def test_a_disk_is_checked_with_a_linearizable_read():
     world = cluster_of(ME, OTHER, THIRD, unstarted=(THIRD,))
     roster(world, ME, OTHER, THIRD)
     found: list[str] = []
-    world.host.links.check_disk(OTHER, 5, found.append)
+    world.host.links.directory.check_disk(OTHER, 5, found.append)
     assert found == [], "the check waits for a linearizable read"
-    world.host.links.check_disk(THIRD, 5, found.append)
-    world.host.links.check_disk(OTHER, OTHER, found.append)
+    world.host.links.directory.check_disk(THIRD, 5, found.append)
+    world.host.links.directory.check_disk(OTHER, OTHER, found.append)
     world.group.decide()
     refusal, *others = found
     assert "comes with disk 5" in refusal and others == ["", ""]
-    world.host.links.check_disk(THIRD, 5, found.append)
+    world.host.links.directory.check_disk(THIRD, 5, found.append)
     world.group.refuse(NotLeader("nobody"))
     assert len(found) == 3, "a member that can't read does not answer"
 
@@ -520,9 +521,9 @@ def test_a_new_member_that_replays_old_entries_does_not_stop():
 def test_registered_peer_urls_replace_the_initial_ones():
     world = cluster_of(ME, OTHER)
     roster(world, ME, OTHER)
-    assert world.host.links.address_of(THIRD) == URLS[THIRD][0], "the initial address is used"
+    assert world.host.links.directory.address_of(THIRD) == URLS[THIRD][0], "the initial address is used"
     ends(world, UPDATE, etcd.MemberUpdateRequest(ID=OTHER, peerURLs=["http://moved:1"]))
-    assert world.host.links.address_of(OTHER) == "http://moved:1" and world.host.links.address_of(7) is None
+    assert world.host.links.directory.address_of(OTHER) == "http://moved:1" and world.host.links.address_of(7) is None
 
 
 # Tests of PBFT clusters, whose members may lie.

@@ -695,6 +695,12 @@ class ListNodes(msgspec.Struct, frozen=True, gc=False):
     """List all members and data nodes, also removed ones, in the order of ids. Answer: a tuple of `Node`."""
 
 
+class FindNode(msgspec.Struct, frozen=True, gc=False):
+    """Read the member or data node with this id. Answer: a `Node`, or None."""
+
+    id: NodeId
+
+
 class ReadHistory(msgspec.Struct, frozen=True, gc=False):
     """Read the changes from a revision on, up to about `max_changes` or `max_bytes`. Answer: `HistoryPage`."""
 

@@ -64,6 +64,7 @@ class TrackedTable:
         self.table = table
         self.get, self.scan = table.get, table.scan
         self.previous_rows: dict[bytes, bytes | None] | None = None  # None: the next digest starts from scratch.
+        self.written: set[bytes] | None = None  # See `catalog.TakeWrittenKeys`.
 
     def put(self, key: bytes, value: bytes) -> None:
         self._track(key)
@@ -74,6 +75,8 @@ class TrackedTable:
         self.table.delete(key)
 
     def _track(self, key: bytes) -> None:
+        if self.written is not None:
+            self.written.add(key)
         if self.previous_rows is not None and key not in self.previous_rows:
             self.previous_rows[key] = self.table.get(key)
             if len(self.previous_rows) > MAX_TRACKED_ROWS:

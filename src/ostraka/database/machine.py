@@ -20,6 +20,7 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
+from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.commands import (
     COMMAND_VERSION,
     RELEASED_VERSIONS,
@@ -61,6 +62,7 @@ from ostraka.database.commands import (
     DueLeaseList,
     EndPlacement,
     Failure,
+    FindNode,
     ForServer,
     ForUser,
     HasTransactions,
@@ -336,6 +338,11 @@ class Database:
                 return members.known_members(table)
             case ListNodes():
                 return nodes.known(table)
+            case FindNode():
+                return nodes.find(table, query.id)
+            case TakeWrittenKeys():
+                written, self._tracked.written = self._tracked.written, set()
+                return written
             case ReadStatus():
                 return self._status()
             case ReadAuth():

@@ -102,6 +102,13 @@ class Done(Effect, frozen=True, gc=False):
     tokens: tuple[Token, ...]
 
 
+class Executed(Effect, frozen=True, gc=False):
+    """Another node has executed the request with this token. Only the engine of a data node's catalog says this."""
+
+    token: Token
+    reply: bytes
+
+
 class Why(StrEnum):
     """The reason for which a request was rejected."""
 

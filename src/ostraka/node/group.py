@@ -378,6 +378,7 @@ class Group(Driver):
             effects.Commit: self._commit,
             effects.ReadAt: self._read_at,
             effects.Done: self._done,
+            effects.Executed: self._executed,
             effects.Rejected: self._reject,
             effects.Lost: self._lose,
             effects.TakeSnapshot: self._take_snapshot,
@@ -460,6 +461,9 @@ class Group(Driver):
         for token in effect.tokens:
             self._operations.pop(token)(None)
 
+    def _executed(self, effect: effects.Executed) -> None:
+        self._answers.pop(effect.token)(effect.reply, None)
+
     def _reject(self, effect: effects.Rejected) -> None:
         self._refuse(effect.tokens, rejection_error(effect.why))
 
@@ -501,17 +505,31 @@ class Group(Driver):
     def _use_state(self, prefix: bytes) -> None:
         """Continue with the table of an installed snapshot."""
         self.table, self._uncommitted = self._open_table(prefix), 0
-        self.machine = self._make_machine(self.table)
         applied = self.table.get(APPLIED)
         assert applied is not None, "checked when it was fetched"
         self.meta = decode_meta(applied)
         self.flushed = self.meta.index
         self._host.metrics.snapshots_installed += 1
+        self._load_state()
+        self.add_event(events.SnapshotInstalled(self.meta))
+
+    def copy_rows(self, meta: SnapshotMeta, rows: dict[bytes, bytes | None]) -> None:
+        """Change the state as a snapshot would, but only these rows. None deletes a row. For a data node's catalog."""
+        for key, row in rows.items():
+            if row is None:
+                self.table.delete(key)
+            else:
+                self.table.put(key, row)
+        self.meta, self._uncommitted = meta, 1
+        self._load_state()
+        self.commit_table()
+
+    def _load_state(self) -> None:
+        self.machine = self._make_machine(self.table)
         for installed in self.on_installed:
             installed()
         self.read_waiters.serve(self.applied)
         self.on_members_changed()
-        self.add_event(events.SnapshotInstalled(self.meta))
 
     def _verify(self, effect: effects.Verify) -> None:
         self.signer.verify(effect.claims, lambda ok: self.add_event(events.Verified(effect.token, ok)))

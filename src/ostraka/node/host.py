@@ -12,6 +12,7 @@ from ostraka.model.ids import DEFAULT_GROUP, Dice, GroupId, NodeId
 from ostraka.model.machine import Machine, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Members, SnapshotMeta
+from ostraka.node.catalog.directory import Directory
 from ostraka.node.clock import Clock
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
@@ -157,8 +158,8 @@ class Host(HostCore):
                 driver.add_event(events.LinkUp(peer))
             self.turns.schedule(driver)
 
-    def start(self) -> None:
-        """Take part in the cluster, with all groups that have been opened."""
+    def start(self, directory: Directory | None = None) -> None:
+        """Take part in the cluster, with all groups that have been opened. `directory`: see `Links.start`."""
         try:
             self.log.start()
         except OSError as error:
@@ -166,7 +167,7 @@ class Host(HostCore):
             return
         now = self.clock.now()
         self.flusher.start(now)
-        self.network.start(self.links)
+        self.links.start(directory)
         self.started = True
         self.links.connect()
         for driver in self.drivers.values():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -12,6 +12,7 @@ from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.calls import PeerCalls
+from ostraka.node.catalog.directory import Directory
 from ostraka.node.driver import Driver
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
@@ -26,9 +27,6 @@ LEAVE_DELAY: Final[Duration] = 3 * SECOND
 LEAVE_CHECK_INTERVAL: Final[Duration] = SECOND // 4
 """Time between two checks that groups of keyspaces still need a removed member."""
 
-CheckDisk = Callable[[NodeId, int, Callable[[str], None]], None]
-"""Calls back with the reason why this disk may not be used by this member, or with ""."""
-
 
 class Links:
     """The host's end of the network. Implements `Receiver`."""
@@ -36,12 +34,9 @@ class Links:
     def __init__(
         self, host: HostCore, identity: Identity, groups: dict[GroupId, Group], rollbacks: RollbackRecovery
     ) -> None:
-        # `MemberLifecycle` sets these three, since they depend on the default group's state.
-        self.address_of: Callable[[NodeId], str | None] = host.initial_addresses.get  # A member's peer URL, if known.
-        self.probation: Probation | None = None  # Frames of other members are dropped until the probation ends.
-        self.check_disk: CheckDisk = lambda member, disk, answer: None
-        self.on_usage: Callable[[NodeId, wire.Usage], None] = lambda node, usage: None  # Set by `Reports`.
         self.calls: Final = PeerCalls(host, self.need)
+        self.directory = Directory(host.initial_addresses)  # `start` may bring a better one.
+        self.handlers: Final[dict[type, Callable[[NodeId, Any], None]]] = {}  # For frames of other parts, by class.
         self._host: Final = host
         self._identity: Final = identity
         self._groups: Final = groups
@@ -50,34 +45,46 @@ class Links:
         self._needed: Final[set[NodeId]] = set()
         self._is_leaving = False
 
+    def start(self, directory: Directory | None) -> None:
+        """Start the network. Without a directory, only the initial addresses are known."""
+        self.directory = directory or self.directory
+        self._host.network.start(self)
+
     def need(self, node: NodeId) -> None:
         """Keep a link to this node, too. Frames to it are dropped until it is in `connected`."""
         if node not in self._needed:
             self._needed.add(node)
-            if node not in self._addresses:
+            if not self._addresses.get(node):
                 self.connect()
 
     def connect(self) -> None:
-        """Keep links to the members of all groups, and to the needed nodes.
+        """Keep links to the members of all groups, and to the needed nodes. Let all data nodes call.
 
         A new member without a log uses the initial addresses. A removed leader stays connected until leadership has
-        been transferred.
+        been transferred. Members call all data nodes, since one that was down for long may know no present member.
         """
         if not self._host.started or self._host.stopped:
             return
-        wanted = {node for node in self._needed if self.address_of(node)}
+        directory, own = self.directory, self._identity.member
+        data_nodes = set(directory.data_nodes) - directory.removed
+        wanted = {node for node in self._needed - directory.removed if directory.address_of(node)}
+        wanted.update({own} if own in data_nodes else data_nodes)
         for group in self._groups.values():
             wanted.update(group.status().everyone)
-        known = {} if self._identity.member in wanted else dict(self._host.initial_addresses)
+        known = {} if own in wanted else dict(self._host.initial_addresses)
         wanted.update(group.leader for group in self._groups.values() if group.leader)
-        for node in sorted(wanted):
-            known[node] = self.address_of(node) or self._addresses.get(node) or known.get(node, "")
+        for node in sorted(wanted - directory.removed.intersection(directory.data_nodes)):
+            known[node] = directory.address_of(node) or self._addresses.get(node) or known.get(node, "")
+        for node in sorted(data_nodes):
+            known.setdefault(node, "")
         self._addresses = known
         default = next(iter(self._groups.values()))  # The configurations of the other groups follow this one.
         self._host.network.connect(known, default.status().configured)
 
     def link_up(self, peer: NodeId) -> None:
         self._host.connected.add(peer)
+        if peer in self.directory.data_nodes:
+            self.need(peer)  # With its URL, the network checks its certificate, and notices a closed port.
         self._rollbacks.testify(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))
         self.calls.link_up(peer)
@@ -100,7 +107,8 @@ class Links:
             if isinstance(said, (wire.Calls, wire.Answers)):
                 self.calls.received(sender, said)
                 return
-            if self.probation is not None and not self._ends_probation(self.probation, sender, said):
+            probation = self.directory.probation
+            if probation is not None and not self._ends_probation(probation, sender, said):
                 return
             driver = self._host.drivers.get(said.group)
             if driver is None:
@@ -108,13 +116,16 @@ class Links:
             elif isinstance(said, wire.ConsensusMessage):
                 if self._rollbacks.witness.admits(sender, said) or self._rollbacks.tolerates(sender):
                     self._deliver(driver, sender, said)
-            elif isinstance(said, wire.Usage):
-                self.on_usage(sender, said)
             elif isinstance(said, wire.Witnessed):
                 self._rollbacks.check(sender, said)
             elif isinstance(said, wire.CheckDisk):
-                self.check_disk(sender, said.disk, partial(self._disk_checked, sender, said.group))
-            elif not isinstance(said, wire.DiskChecked) and (group := self._groups.get(said.group)) is not None:
+                self.directory.check_disk(sender, said.disk, partial(self._disk_checked, sender, said.group))
+            elif type(said) in self.handlers:
+                self.handlers[type(said)](sender, said)
+            elif (
+                isinstance(said, wire.AskChunk | wire.Chunk | wire.NoChunk)
+                and (group := self._groups.get(said.group)) is not None
+            ):
                 group.snapshots.received(sender, said, group.meta)
         except msgspec.DecodeError:
             self._host.metrics.frames_undecodable += 1
@@ -137,15 +148,15 @@ class Links:
 
     def _ends_probation(self, probation: Probation, sender: NodeId, said: wire.AnyFrame) -> bool:
         if probation.ends(sender, said):
-            self.probation = None
+            self.directory.probation = None
         elif probation.refusal:
             self.disowned(probation.refusal)
-        return self.probation is None
+        return self.directory.probation is None
 
     def ask_to_check_disk(self) -> None:
         """While on probation, ask all members that accepted this one to check its disk."""
-        if self.probation is not None:
-            for member in sorted(self.probation.let_in_by - {self._identity.member}):
+        if self.directory.probation is not None:
+            for member in sorted(self.directory.probation.let_in_by - {self._identity.member}):
                 self._host.network.send(member, wire.encode(wire.CheckDisk(DEFAULT_GROUP, self._identity.disk)))
 
     def _disk_checked(self, member: NodeId, group: GroupId, refusal: str) -> None:

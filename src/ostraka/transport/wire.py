@@ -14,7 +14,8 @@ from typing import Final
 import msgspec
 
 from ostraka.model.events import Message
-from ostraka.model.ids import GroupId, Index, NodeId
+from ostraka.model.ids import Epoch, GroupId, Index, NodeId, Token
+from ostraka.model.requests import Request, SnapshotMeta
 
 OLDEST_VERSION: Final = 1
 VERSION: Final = 1
@@ -166,6 +167,39 @@ class Answers(Frame, frozen=True, gc=False, tag=21):
     answers: list[tuple[int, bytes]]  # Each with the number of its call.
 
 
+class AskCatalog(Frame, frozen=True, gc=False, tag=30):
+    """A data node asks a member for the changes of the catalog: see `node.catalog.follower`."""
+
+    group: GroupId  # The default group.
+    life: int  # Identifies the data node's process.
+    member_life: int  # Only this process of the member may propose `request`.
+    version: Index  # The version that the data node has.
+    token: Token  # Not 0: the member first executes `request`, or waits for a read index if there is none.
+    request: Request | None
+
+
+class RequestEnded(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The outcome of the request or read index of an `AskCatalog`."""
+
+    token: Token
+    reply: bytes | None  # None: it has failed.
+    is_refused: bool  # True if it was certainly not executed.
+
+
+class CatalogRows(Frame, frozen=True, gc=False, tag=31):
+    """The answer to `AskCatalog`."""
+
+    group: GroupId
+    life: int  # That of the question.
+    member_life: int
+    epoch: Epoch
+    leader: NodeId
+    meta: SnapshotMeta  # Describes the member's applied state. Its index is the version of the rows.
+    rows: dict[bytes, bytes | None]  # The changes after the version of the question. None: the row was deleted.
+    is_whole: bool  # True if `rows` are all rows instead.
+    ended: RequestEnded | None
+
+
 AnyFrame = (
     ConsensusMessage
     | Calls
@@ -177,6 +211,8 @@ AnyFrame = (
     | NoChunk
     | CheckDisk
     | DiskChecked
+    | AskCatalog
+    | CatalogRows
     | Witnessed
 )
 

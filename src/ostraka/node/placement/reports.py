@@ -35,7 +35,7 @@ class Reports:
         self._applied: dict[GroupId, Index] = {}  # Of the groups that this node led at its last report.
         self._sent_at: Instant = 0
         self._cut_off_at: Instant = host.clock.now()  # The waiting time for a repair begins no earlier.
-        host.links.on_usage = self._received
+        host.links.handlers[wire.Usage] = self._received
 
     def send(self) -> None:
         """Report to all members. Call this once in each interval."""

@@ -231,7 +231,7 @@ class Server:
         )
         if config.peer_tls_upgrade:
             self.lifecycle.has_only_tls = network.has_only_tls
-        network.has_data = lambda: self.host.links.probation is None
+        network.has_data = lambda: self.host.links.directory.probation is None
         network.has_registered_disk = partial(has_registered_disk, self.host, self.group)
         network.was_removed = partial(was_removed, self.host, self.group)
         if network.was_removed(identity.member):
@@ -462,7 +462,7 @@ class Server:
 
     async def run(self) -> str:
         """Serve until `stop` is called. Returns the reason; "" for an orderly stop."""
-        self.host.start()
+        self.host.start(self.lifecycle.directory)
         LeaseExpiry(self.host, self.group, self.config.settings.election_timeout).start()
         AutoCompaction(self.member, self.config.retention).start()
         self.corruption_check.start()

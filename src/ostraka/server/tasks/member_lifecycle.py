@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -31,6 +32,7 @@ from ostraka.database.commands import (
     ListPlacements,
     MemberInfo,
     MemberVersion,
+    NodeState,
     Publish,
     RaiseRevision,
     ReadStatus,
@@ -46,6 +48,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import Duration, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Members, Request
+from ostraka.node.catalog.directory import CatalogDirectory
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.recovery.probation import Probation
@@ -124,6 +127,8 @@ def was_removed(host: Host, group: Group, node: NodeId) -> bool:
     Where members may lie, it votes until its removal is certain. There, an initial member has no record until it
     registers. If it was removed before, its absence is the proof.
     """
+    if (data_node := host.links.directory.data_nodes.get(node)) is not None:
+        return data_node.state is NodeState.REMOVED
     view = membership_view(host, group)
     if view is None or (group.byzantine and node in group.status().members.everyone()):
         return False
@@ -155,7 +160,7 @@ def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
     A member's first disk is its only one: with another disk, it has lost its votes and acknowledgements.
     """
     view = membership_view(host, group)
-    known = None if view is None else view.registrations.get(node)
+    known = None if view is None else view.registrations.get(node) or host.links.directory.data_nodes.get(node)
     if known is None or known.disk == disk:
         return ""
     return (
@@ -170,6 +175,41 @@ def has_registered_disk(host: Host, group: Group) -> bool:
     view = membership_view(host, group)
     known = None if view is None else view.registrations.get(host.identity.member)
     return known is not None and known.disk == host.identity.disk
+
+
+class MemberDirectory(CatalogDirectory):
+    """The directory of a member, which also checks disks."""
+
+    def __init__(self, host: Host, group: Group, birth: Birth, settings: Settings) -> None:
+        super().__init__(host, group, {node: urls[0] for node, urls in birth.peer_urls.items() if urls})
+        self._disk_conflict: Final = partial(disk_conflict, host, group)
+        self._start_probation(host.identity.member, birth, settings)
+
+    def _start_probation(self, own_id: NodeId, birth: Birth, settings: Settings) -> None:
+        """Put a member with an empty disk on probation, since the disk may have replaced the registered one.
+
+        A member that knows of the registered disk refuses the new one. So this member does not vote or acknowledge
+        anything until enough members have accepted it to elect a leader with it. If a quorum knows of another disk,
+        that never happens. The first members of a new cluster wait no longer than for an election. Where members may
+        lie, at least one honest member must have checked the disk.
+        """
+        status, first = self._group.status(), birth.voters
+        blank = status.epoch == 0 and status.last == birth.index and not status.recovering_log
+        if blank and own_id in first and len(first) > 1:
+            proven, _ = phases(first, settings.phase2_quorum)
+            if self._group.byzantine:
+                self.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
+            else:
+                self.probation = Probation(own_id, proven)
+
+    def check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
+        """Compare a member's disk with the registered one, by a linearizable read."""
+
+        def ready(error: OstrakaError | None) -> None:
+            if error is None and not self._host.stopped:
+                answer(self._disk_conflict(member, disk))
+
+        self._group.read_index(ready)
 
 
 class MemberLifecycle:
@@ -200,41 +240,11 @@ class MemberLifecycle:
         published = with_version(info, version) if group.byzantine else info
         self._announcement: Final = encode(Publish(published, host.identity.disk))
         self._is_registered = False  # True once the registration was accepted or refused.
-        self._settings: Final = settings
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
         self._request_pending = False  # True while a proposal is under way.
         self._has_warned = False  # True after a failed change of the table's format.
-        self._addresses: dict[NodeId, str] = {node: urls[0] for node, urls in birth.peer_urls.items() if urls}
-        host.links.address_of = self._address_of
-        host.links.check_disk = self._check_disk
-        self._start_probation()
+        self.directory: Final = MemberDirectory(host, group, birth, settings)  # For `Host.start`.
         group.notice_observers.append(self._applied)
-
-    def _start_probation(self) -> None:
-        """Put a member with an empty disk on probation, since the disk may have replaced the registered one.
-
-        A member that knows of the registered disk refuses the new one. So this member does not vote or acknowledge
-        anything until enough members have accepted it to elect a leader with it. If a quorum knows of another disk,
-        that never happens. The first members of a new cluster wait no longer than for an election. Where members may
-        lie, at least one honest member must have checked the disk.
-        """
-        status, first = self.group.status(), self._birth.voters
-        blank = status.epoch == 0 and status.last == self._birth.index and not status.recovering_log
-        if blank and self.host.identity.member in first and len(first) > 1:
-            own_id, (proven, _) = self.host.identity.member, phases(first, self._settings.phase2_quorum)
-            if self.group.byzantine:
-                self.host.links.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
-            else:
-                self.host.links.probation = Probation(own_id, proven)
-
-    def _check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
-        """Compare a member's disk with the registered one, by a linearizable read."""
-
-        def ready(error: OstrakaError | None) -> None:
-            if error is None and not self.host.stopped:
-                answer(disk_conflict(self.host, self.group, member, disk))
-
-        self.group.read_index(ready)
 
     def start(self) -> None:
         """Check the members now, and then in each interval."""
@@ -313,8 +323,10 @@ class MemberLifecycle:
             self._look()
 
     def _raise_cluster_version(self, view: MembershipView) -> bool:
-        """Raise the cluster's command version to the highest one that all members support."""
+        """Raise the cluster's command version to the highest one that all nodes support."""
         common = min(view.versions.get(node, 1) for node in view.configuration.everyone())
+        data_nodes = [each for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
+        common = min([common, *[each.version for each in data_nodes]])
         overview: DatabaseStatus = self.group.query(ReadStatus())
         if common <= max(1, overview.cluster_version):
             return False
@@ -350,11 +362,3 @@ class MemberLifecycle:
         if removed and self.group.role != "leader":
             self.host.links.expelled()
         return removed or place is not None
-
-    def _address_of(self, node: NodeId) -> str | None:
-        """The address of a member: the recorded one, else that of the initial cluster."""
-        view = membership_view(self.host, self.group)
-        place = None if view is None else view.addresses.get(node)
-        if place is not None and place.peer_urls:
-            return place.peer_urls[0]
-        return self._addresses.get(node)

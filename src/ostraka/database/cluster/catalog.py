@@ -1,0 +1,45 @@
+"""The catalog: the rows of the default group that data nodes need.
+
+These are the members, nodes, keyspaces, placements, buckets, alarms, users, roles and tokens, and the command version.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ostraka.database.access.users import Token
+from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
+from ostraka.model.machine import Table
+
+TOKEN_PREFIX: Final = b"ut"
+
+_RANGES: Final = ((b"m", b"o"), (b"u", b"v"), (b"z", b"zh"), (b"zi", b"{"))
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_token: Final = msgspec.msgpack.Decoder(Token).decode
+
+
+class TakeWrittenKeys(msgspec.Struct, frozen=True, gc=False):
+    """A query: the keys of all rows that were overwritten since the last such query. Answer: a set; None at first."""
+
+
+def rows(table: Table) -> dict[bytes, bytes]:
+    """All rows of the catalog."""
+    return {key: _copied(key, row) for start, end in _RANGES for key, row in table.scan(start, end)}
+
+
+def row(table: Table, key: bytes) -> bytes | None:
+    """The catalog's row with this key, or None."""
+    found = table.get(key) if any(start <= key < end for start, end in _RANGES) else None
+    return None if found is None else _copied(key, found)
+
+
+def _copied(key: bytes, row: bytes) -> bytes:
+    """A row without the fields that change often, and that only members read: revisions, and a token's deadline."""
+    if key == STATE_KEY:
+        state = decode_state(row)
+        return _encode(DatabaseState(cluster_version=state.cluster_version, full_members=state.full_members))
+    if key.startswith(TOKEN_PREFIX):
+        return _encode(msgspec.structs.replace(_decode_token(row), deadline=0))
+    return row

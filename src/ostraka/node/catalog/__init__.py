@@ -1,0 +1,1 @@
+"""The catalog on one node: members publish it, and data nodes follow it."""

@@ -1,0 +1,207 @@
+"""The default group on a data node: a copy of the catalog, with an engine that has no log and no vote.
+
+The engine asks one member, its *source*, for the changes of the catalog. It also passes proposals and read indexes to
+that member. Each answer brings the catalog up to date, so all users of a `Group` work as they do on a member. If the
+source is silent, or knows no leader, the next voter takes its place.
+
+Evidence: tests/node/test_data_nodes.py, tests/simulation/test_data_nodes.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from ostraka.database.cluster import catalog
+from ostraka.model import effects, events
+from ostraka.model.effects import Effect, Record, Why
+from ostraka.model.engine import Consensus, Engine, Settings, Sign, Status
+from ostraka.model.ids import DEFAULT_GROUP, Dice, Epoch, Instant, NodeId, Token
+from ostraka.model.machine import Machine, Table
+from ostraka.model.requests import Members, Request, SnapshotMeta
+from ostraka.node.host import Host
+from ostraka.transport.wire import AskCatalog, CatalogRows, RequestEnded, encode
+
+ROLE: Final = "data node"
+QUESTIONS_PER_TIMEOUT: Final = 3  # Questions to the source in an election timeout.
+REQUEST_TIMEOUTS: Final = 3  # Election timeouts after which a request ends without an answer.
+
+
+class _Recovered(Record, frozen=True, tag=1):
+    """The only record. Saving it clears the note of a damaged log in the second copy of the hard state."""
+
+
+class _Pending(msgspec.Struct):
+    request: Request | None  # None: a read index.
+    deadline: Instant
+    is_sent: bool = False
+
+
+class CatalogFollower:
+    """Opens the default group of a data node, and keeps its copy of the catalog current. Implements `Engine`."""
+
+    def __init__(self, host: Host, machine: Callable[[Table], Machine], settings: Settings) -> None:
+        """Raises as `Host.open_group`."""
+        self.settings = settings
+        self.deadline: Instant = host.clock.now()
+        self.source: NodeId = 0
+        self._host: Final = host
+        self._life: Final = host.dice.getrandbits(62) + 1
+        self._source_life = 0  # 0: the source has not answered yet, or knows no leader.
+        self._source_until: Instant = 0  # The source is replaced then, unless it names a leader before.
+        self._epoch: Epoch = 0
+        self._leader: NodeId = 0
+        self._leader_until: Instant = 0
+        self._pending: Final[dict[Token, _Pending]] = {}
+        self._effects: list[Effect] = []
+        self._saves = 0
+        self._is_recovering = self._is_catching_up = False
+        self._meta: SnapshotMeta  # The version of the copy. The group's own `meta` is that of the last change.
+        consensus = Consensus("catalog", events.Message, _Recovered, self._restore, can_recover_log=True)
+        voters = Members(tuple(sorted(host.initial_addresses.keys() - {host.identity.member})))
+        self.group: Final = host.open_group(DEFAULT_GROUP, consensus, machine, voters, settings)
+        self.group.role = ROLE
+        host.links.handlers[CatalogRows] = self._received
+
+    def _restore(
+        self,
+        own_id: NodeId,
+        settings: Settings,
+        dice: Dice,
+        sign: Sign,
+        records: Sequence[Record],
+        applied: SnapshotMeta,
+        now: Instant,
+        recovering_log: bool = False,
+    ) -> Engine:
+        self._meta, self._epoch, self._is_recovering = applied, applied.epoch, recovering_log
+        return self
+
+    def status(self) -> Status:
+        own, index, members = self._host.identity.member, self._meta.index, self._meta.members
+        log = 0, 0, index, index
+        return Status(own, ROLE, self._epoch, self._leader, *log, members, members.everyone(), 0, self._is_recovering)
+
+    def hard_state(self) -> tuple[Record, ...]:
+        return ()
+
+    def log_records(self) -> tuple[Record, ...]:
+        return ()
+
+    def step(self, arrived: Sequence[events.Event], now: Instant) -> list[Effect]:
+        deadline = now + REQUEST_TIMEOUTS * self.settings.election_timeout
+        for event in arrived:
+            match event:
+                case events.SaveFailed():
+                    return []
+                case events.Propose(requests):
+                    self._pending.update({token: _Pending(request, deadline) for token, request in requests})
+                case events.Read(tokens):
+                    self._pending.update({token: _Pending(None, deadline) for token in tokens})
+                case events.ChangeMembers(token) | events.TransferLeadership(token):
+                    self._effects.append(effects.Rejected((token,), Why.NOT_A_MEMBER))
+                case events.LogLost():
+                    self._is_recovering = True
+                case events.LinkDown(self.source):
+                    self._source_until = self.deadline = now
+                case events.LinkUp() if not self._source_life:
+                    self._source_until = self.deadline = now
+        if now >= self.deadline:
+            self._tick(now)
+        for token, pending in self._pending.items():
+            if self._source_life and not pending.is_sent:
+                pending.is_sent = True
+                self._ask(token, pending.request)
+        wanted, self._effects = self._effects, []
+        return wanted
+
+    def _tick(self, now: Instant) -> None:
+        timeout = self.settings.election_timeout
+        self.deadline = now + timeout // QUESTIONS_PER_TIMEOUT
+        if now >= self._source_until:
+            self.source, self._source_life, self._source_until = self._next_source(), 0, now + timeout
+        if now >= self._leader_until:
+            self._follow(self._epoch, 0)
+        self._ask()
+        for token, pending in list(self._pending.items()):
+            if pending.request is None:
+                pending.is_sent = False  # A read can be repeated.
+            if now >= pending.deadline:
+                self._end(RequestEnded(token, None, is_refused=not pending.is_sent))
+        if self._is_recovering and not self._is_catching_up:
+            self._is_catching_up = True
+            self.group.read_index(self._caught_up)
+
+    def _next_source(self) -> NodeId:
+        """The next voter. Nodes begin with different ones, so that the members share the work."""
+        host, members = self._host, self._meta.members
+        # All members may have been replaced while this node was down. Then the new ones call it.
+        unknown = host.connected.difference(host.links.directory.data_nodes, members.learners)
+        voters = sorted({*members.voters, *unknown})
+        start = voters.index(self.source) + 1 if self.source in voters else host.identity.member % len(voters)
+        in_turn = voters[start:] + voters[:start]
+        if self.source in host.connected and not self._source_life:
+            return in_turn[0]  # A link may work although the network has not reported it.
+        return next((each for each in in_turn if each in host.connected), in_turn[0])
+
+    def _ask(self, token: Token = 0, request: Request | None = None) -> None:
+        frame = AskCatalog(DEFAULT_GROUP, self._life, self._source_life, self._meta.index, token, request)
+        self._host.network.send(self.source, encode(frame))
+
+    def _received(self, member: NodeId, frame: CatalogRows) -> None:
+        if frame.life != self._life:
+            return  # An earlier process may have had a newer version, so this one would miss rows.
+        if frame.meta.index > self._meta.index and frame.meta.members.voters:
+            self._copy(frame)
+            if frame.rows:
+                self._ask()
+        if member == self.source and frame.leader:
+            self._source_life = frame.member_life
+            self._leader_until = self._host.clock.now() + 2 * self.settings.election_timeout
+            if member in self._meta.members.voters:
+                self._source_until = self._leader_until - self.settings.election_timeout
+            self._follow(frame.epoch, frame.leader)
+        elif member == self.source:
+            self._source_life = self._source_until = 0
+        if frame.ended is not None and frame.ended.token in self._pending:
+            self._end(frame.ended)
+        if self._effects or self._pending:
+            self._host.turns.schedule(self.group)
+
+    def _copy(self, frame: CatalogRows) -> None:
+        group, self._meta = self.group, frame.meta
+        rows = dict.fromkeys(catalog.rows(group.table)) | frame.rows if frame.is_whole else frame.rows
+        changed = {key: row for key, row in rows.items() if group.table.get(key) != row}
+        if changed or frame.meta.members != group.meta.members:
+            group.copy_rows(frame.meta, changed)
+        if not all(key.startswith(catalog.TOKEN_PREFIX) for key in changed):
+            self._host.flusher.flush_soon()
+
+    def _follow(self, epoch: Epoch, leader: NodeId) -> None:
+        if epoch >= self._epoch and (epoch, leader) != (self._epoch, self._leader):
+            self._epoch, self._leader = epoch, leader
+            self._effects.append(effects.RoleChanged(ROLE, epoch, leader))
+
+    def _end(self, ended: RequestEnded) -> None:
+        tokens, is_read = (ended.token,), self._pending.pop(ended.token).request is None
+        if ended.reply is not None:
+            self._effects.append(effects.ReadAt(tokens, 0) if is_read else effects.Executed(ended.token, ended.reply))
+        elif is_read or ended.is_refused:
+            self._effects.append(effects.Rejected(tokens, Why.NO_LEADER))
+        else:
+            self._effects.append(effects.Lost(tokens))
+
+    def _caught_up(self, error: Exception | None) -> None:
+        """End the recovery once a current catalog is durable. It names all groups whose records this node has lost."""
+        if error is None:
+            self._host.flusher.flush(self._recovered)
+        else:
+            self._is_catching_up = False
+
+    def _recovered(self) -> None:
+        self._is_recovering = self._is_catching_up = False
+        self._saves += 1
+        self._effects += [effects.Save(self._saves, (_Recovered(),)), effects.LogRecovered(self._meta.index)]
+        self._host.turns.schedule(self.group)

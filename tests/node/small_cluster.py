@@ -12,6 +12,9 @@ from ostraka.database.machine import Database
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.model.requests import Members, Request
+from ostraka.node.catalog.directory import CatalogDirectory
+from ostraka.node.catalog.follower import CatalogFollower
+from ostraka.node.catalog.publisher import CatalogPublisher
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
@@ -127,11 +130,15 @@ class Node:
             say=self.said.append,
             on_failure=self.failures.append,
         )
-        group = self.host.open_group(DEFAULT_GROUP, cluster.consensus, Database, Members(voters), cluster.settings)
+        if number in cluster.data_nodes:
+            group = CatalogFollower(self.host, Database, cluster.settings).group
+        else:
+            group = self.host.open_group(DEFAULT_GROUP, cluster.consensus, Database, Members(voters), cluster.settings)
+            CatalogPublisher(self.host, group)
         self.default = group
         self.keyspaces = Keyspaces(self.host, group, cluster.consensus, cluster.settings)
         self.buckets = Buckets(self.host, group, lambda: cluster.loop.time)
-        self.host.start()
+        self.host.start(CatalogDirectory(self.host, group, self.host.initial_addresses))
 
 
 class Cluster:
@@ -141,6 +148,7 @@ class Cluster:
         self.loop, self.consensus, self.settings = Loop(), consensus, settings or Settings()
         self.upkeep = FlushPolicy(**upkeep)
         self.networks, self.nodes, self.cut_off = {}, {}, {}
+        self.data_nodes = set()
         for number in (1, 2, 3):
             self.start(number)
         self.until(lambda: self.leader(DEFAULT_GROUP))
@@ -152,6 +160,15 @@ class Cluster:
         store = store or MemoryStore(self.loop.call_soon)
         self.nodes[number] = Node(self, number, Disk(self.loop, files), store, voters)
         return self.nodes[number]
+
+    def join(self, number, zone="", machine=0):
+        """Add a data node, start it, and wait until it has the catalog."""
+        row = c.Node(number, f"n{number}", (f"http://{number}",), (), zone, machine or number, 100 + number)
+        assert self.do(c.AddNode(row)) == c.Done()
+        self.data_nodes.add(number)
+        node = self.start(number)
+        self.until(lambda: node.default.query(c.FindNode(number)))
+        return node
 
     def kill(self, number):
         """Kill a node. Its files stay as they are, and its table reverts to the last flush."""

@@ -14,6 +14,7 @@ from ostraka.model.engine import Settings, Status
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, SnapshotMeta, genesis, pack
+from ostraka.node.catalog.directory import Directory
 from ostraka.node.group import OperationDone
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.reads.waiting import ReadWaiters
@@ -54,6 +55,7 @@ class ScriptedHost:
         self.read_memory = ReadMemory()
         self.failed: StorageError | None = None
         self.clock = self.flusher = self.links = self
+        self.directory = Directory({})
         self.dice = Random(1)
         self.time = 0
         self.store = MemoryStore(self.call_soon)

@@ -37,14 +37,19 @@ def drop(ring: Ring, member: NodeId) -> Ring:
     return _checked(Ring(ring.epoch + 1, members, before, left, lost))
 
 
-def followed(ring: Ring, voters: Sequence[NodeId], everyone: Sequence[NodeId]) -> Ring | None:
-    """The ring with all voters but those that have left it; None if it must not change now.
+def followed(
+    ring: Ring, candidates: Sequence[RingMember], everyone: Sequence[NodeId], draining: Sequence[NodeId] = ()
+) -> Ring | None:
+    """The ring with all candidates but those that have left it; None if it must not change now.
 
-    `everyone`: all members of the cluster. The others have been removed, and never come back.
+    A candidate's zone replaces its domain. `everyone`: all nodes of the cluster. The others have been removed, and
+    never come back. `draining`: nodes that leave the ring, but may come back.
     """
-    present = tuple([each for each in ring.members if each.member in everyone])
-    known = {each.member for each in ring.members}
-    joining = tuple([RingMember(each) for each in sorted({*voters} - known - {*ring.left})])
+    zoned = {each.member: each for each in candidates if each.domain}
+    staying = {*everyone} - {*draining}
+    present = tuple([zoned.get(each.member, each) for each in ring.members if each.member in staying])
+    known = {each.member for each in ring.members}.union(ring.left)
+    joining = tuple([each for each in candidates if each.member not in known])
     if ring.before or not present or (present == ring.members and not joining):
         return None
     left, lost = (tuple([each for each in part if each in everyone]) for part in (ring.left, ring.lost))

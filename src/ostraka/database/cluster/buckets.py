@@ -7,10 +7,12 @@ Replies are stored and compared between members, so the text of an error must no
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
 
+from ostraka.database.cluster import nodes
 from ostraka.database.cluster.members import MembershipStatus, address_of
 from ostraka.database.cluster.names import BUCKET_ROWS, name_error
 from ostraka.database.commands import (
@@ -22,11 +24,13 @@ from ostraka.database.commands import (
     Done,
     Failure,
     KnownBuckets,
+    Node,
+    NodeState,
     SetSessionKey,
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.model.buckets import Bucket, Ring, RingMember
-from ostraka.model.ids import Count
+from ostraka.model.ids import Count, NodeId
 from ostraka.model.machine import Table
 
 MAX_BUCKETS: Final = 1000
@@ -56,6 +60,12 @@ def known(table: Table) -> KnownBuckets:
     return KnownBuckets(tuple([_decode(each) for _, each in table.scan(*BUCKET_ROWS)]), stored.ring, key)
 
 
+def candidates(known: Iterable[Node], voters: Sequence[NodeId]) -> tuple[RingMember, ...]:
+    """The nodes that should be in the ring, with their zones: voters and data nodes, one process of each machine."""
+    able = [each for each in known if (each.id in voters if each.is_member else each.machine == each.id)]
+    return tuple([RingMember(each.id, each.zone) for each in able if each.state is NodeState.ACTIVE])
+
+
 def set_session_key(table: TrackedTable, command: SetSessionKey) -> Done:
     """Store the key that signs sessions, unless there is one."""
     if table.table.get(SESSION_KEY) is None:
@@ -64,10 +74,10 @@ def set_session_key(table: TrackedTable, command: SetSessionKey) -> Done:
 
 
 def create(table: TrackedTable, command: CreateBucket) -> BucketCreated | Failure:
-    """Create a bucket. The first one also creates the ring, with all voters."""
+    """Create a bucket. The first one also creates the ring, with all `candidates`."""
     if refused := _voters_error(table.table, command) or name_error(table.table, "bucket", command.name):
         return refused
-    first = _RingRow(Ring(1, tuple([RingMember(voter) for voter in sorted({*command.voters})])))
+    first = _RingRow(Ring(1, candidates(nodes.known(table.table), command.voters)))
     stored = _ring_row(table.table) or first
     if refused := _quorum_error(command, len(stored.ring.members)):
         return refused

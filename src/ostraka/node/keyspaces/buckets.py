@@ -4,8 +4,8 @@ The default group has the buckets' settings and the ring. The replica runs from 
 shares the log, its syncs, the store and the connections with the groups. It needs no leader and no quorum of voters, so
 a member that is cut off continues with the settings that it knew last.
 
-The ring has all voters, except those that have left it. The default group's leader adds new ones. A member that leaves
-first hands over its data: see `Buckets.removal_refusal`.
+The ring has all voters and data nodes, except those that have left it or drain. The default group's leader adds new
+ones. A node that leaves first hands over its data: see `Buckets.removal_refusal`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
 from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
 from ostraka.buckets.ring_changes import completed, followed, leave
-from ostraka.database.cluster.buckets import size_error
+from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,
@@ -30,6 +30,9 @@ from ostraka.database.commands import (
     DeleteBucket,
     KnownBuckets,
     ListBuckets,
+    ListNodes,
+    Node,
+    NodeState,
     ReadStatus,
     SetSessionKey,
     encode,
@@ -237,6 +240,15 @@ class Buckets:
         found: KnownBuckets = self._group.query(ListBuckets())
         return found
 
+    def everyone(self) -> list[NodeId]:
+        """All members and data nodes."""
+        data_nodes = [each.id for each in self._nodes() if not each.is_member and each.state is not NodeState.REMOVED]
+        return [*self._group.meta.members.everyone(), *data_nodes]
+
+    def _nodes(self) -> tuple[Node, ...]:
+        found: tuple[Node, ...] = self._group.query(ListNodes())
+        return found
+
     def get(self, name: str) -> Bucket | None:
         """The bucket of this name; None if this node does not know it, or is still opening it."""
         return self._by_name.get(name)
@@ -312,7 +324,9 @@ class Buckets:
     def _configure(self, driver: BucketDriver) -> None:
         known = self.known()
         assert known.ring is not None, "the first bucket creates the ring, which is never deleted"
-        present = [each for each in self._group.meta.members.everyone() if each not in known.ring.lost]
+        present = [each for each in self.everyone() if each not in known.ring.lost]
+        for node in sorted(set(present).difference(self._group.meta.members.everyone())):
+            self._host.links.need(node)
         version = self._group.query(ReadStatus()).cluster_version
         # Older members can't read the stored deltas of large values.
         settings = Configure(known.ring, known.buckets, tuple(present), version >= VERSION_12)
@@ -356,6 +370,13 @@ class Buckets:
             f"some seconds, or, if its disk is lost, after `ostraka bucket ring --drop {member:x}`"
         )
 
+    def _leaving(self, ring: Ring) -> list[NodeId]:
+        """The draining nodes, as far as the others are enough for all replicas."""
+        members = {each.member for each in ring.members}
+        draining = [each.id for each in self._nodes() if each.state is NodeState.DRAINING and each.id in members]
+        needed = max([each.replicas for each in self._by_name.values()], default=1)
+        return draining[: max(0, len(members) - needed)]
+
     def _propose(self, ring: Ring) -> None:
         if not self._is_changing:
             self._is_changing = True
@@ -380,7 +401,7 @@ class Buckets:
             if status.epoch == ring.epoch and status.handed_over:
                 self._propose(completed(ring))
         elif self._group.role == "leader" and not members.outgoing:
-            following = followed(ring, members.voters, members.everyone())
+            following = followed(ring, candidates(self._nodes(), members.voters), self.everyone(), self._leaving(ring))
             if following is not None:
                 self._propose(following)
 

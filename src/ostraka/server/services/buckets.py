@@ -19,7 +19,7 @@ from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.requests import BucketRequest, Change, Changed, Found, Get, Scan, Scanned, Session
 from ostraka.buckets.ring_changes import drop, join, leave
 from ostraka.database.access.users import Caller
-from ostraka.database.cluster.buckets import not_found, quorum_error
+from ostraka.database.cluster.buckets import candidates, not_found, quorum_error
 from ostraka.database.commands import (
     VERSION_11,
     BucketCreated,
@@ -29,8 +29,11 @@ from ostraka.database.commands import (
     DatabaseStatus,
     DeleteBucket,
     Failure,
+    FindNode,
     KnownBuckets,
     ListBuckets,
+    ListNodes,
+    NodeState,
     Put,
     ReadStatus,
 )
@@ -138,7 +141,7 @@ class Buckets:
     def create(self, ask: Any) -> Command:
         """The command that creates a bucket. Quorums that are missing in the request are majorities."""
         voters = self.member.group.meta.members.voters
-        replicas = ask.replicas or min(DEFAULT_REPLICAS, len(voters))
+        replicas = ask.replicas or min(DEFAULT_REPLICAS, len(candidates(self.member.read(ListNodes()), voters)))
         write = ask.write or replicas // 2 + 1
         quorums = replicas, ask.read or replicas // 2 + 1, write, ask.durable_write or write
         kind = type_named(ask.type) if ask.type else ValueType.MULTI_VALUE_REGISTER
@@ -149,10 +152,13 @@ class Buckets:
         ring = _known(self.member).ring
         if ring is None:
             raise Refused("there are no buckets, so there is no ring: create a bucket first; nothing was done")
-        in_cluster = ask.member in self.member.group.meta.members.everyone()
+        node = self.member.query(FindNode(ask.member))
+        in_cluster = node is not None and node.state is not NodeState.REMOVED
         present = ask.member in [each.member for each in (*ring.members, *ring.before)]
         if ask.action == etcd.BucketChangeRingRequest.JOIN and in_cluster:
-            return ChangeRing(join(ring, RingMember(ask.member, _short(ask.domain))))
+            if node.zone and ask.domain not in ("", node.zone):
+                raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
+            return ChangeRing(join(ring, RingMember(ask.member, node.zone or _short(ask.domain))))
         if ask.action == etcd.BucketChangeRingRequest.LEAVE and present:
             return ChangeRing(leave(ring, ask.member))
         if ask.action == etcd.BucketChangeRingRequest.DROP and present:

@@ -9,13 +9,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ostraka.database.commands import COMMAND_VERSION, MemberInfo
+from ostraka.database.commands import COMMAND_VERSION, MemberInfo, Node
 from ostraka.database.machine import Database, MakeApplication
 from ostraka.errors import NewerFormat, Removed, StorageError, WrongIdentity
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId, roll
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members
+from ostraka.node.catalog.directory import CatalogDirectory
+from ostraka.node.catalog.follower import CatalogFollower
+from ostraka.node.catalog.publisher import CatalogPublisher
+from ostraka.node.catalog.registration import NodeRegistration
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -23,6 +27,7 @@ from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.keyspaces.sharded import Keyspaces
 from ostraka.server.tasks.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
 from ostraka.simulation.cluster.computer import Computer, Crashed
+from ostraka.simulation.cluster.data_nodes import FIRST_ID
 from ostraka.simulation.cluster.disk import SimulatedDisk
 from ostraka.simulation.cluster.keys import FakeSigner, with_keys
 from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VERSION_COMMAND, NEXT_VERSION_ROW
@@ -36,6 +41,7 @@ if TYPE_CHECKING:
     from ostraka.simulation.workloads.own_machine import OwnMachine
 
 CLUSTER: Final = 0xC1
+FIRST_DISK: Final = 0xD15C00
 OWN_MACHINE_ROW: Final = b"z own"  # The table row with the state of a user's own state machine.
 
 
@@ -95,12 +101,14 @@ class ClusterConfig:
 
 
 class SimulatedMember:
-    """A member of a simulated cluster: it crashes and restarts, and its disk and flushed table survive."""
+    """A member or a data node: it crashes and restarts, and its disk and flushed table survive."""
 
     def __init__(self, world: World, node: NodeId, config: ClusterConfig, birth: Birth | None = None) -> None:
         """Create a member. Without a birth record, it joins a running cluster, and creates one at its first start."""
         self.node: Final = node
         self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
+        self.is_member: Final = node < FIRST_ID
+        self.zone = f"z{node % world.scenario.zones + 1}" if world.scenario.zones else ""
         self.computer: Final = Computer(world, node, world.dice(f"loop of n{node}"))
         self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))
         self.store = self._new_store()
@@ -121,6 +129,11 @@ class SimulatedMember:
         self._flush_dice: Final = world.dice(f"table of n{node}")
         self.computer.on_death = self._died
         self.computer.on_turn = self._turned
+
+    def describe(self) -> Node:
+        """The attributes that this node records in the catalog."""
+        own, urls = self.id, (peer_url(self.id),)
+        return Node(own, f"n{own}", urls, (), self.zone, own, FIRST_DISK + own, self.version, is_member=self.is_member)
 
     def boot(self) -> None:
         """Start a process, unless one is running."""
@@ -143,7 +156,7 @@ class SimulatedMember:
         process = computer.process
         assert process is not None, "called in a turn of its process"
         birth = self.birth = self.birth or birth_of_joining_member(self._world.nodes, self.node)
-        disk = (0xD15C00 if self._original_disk is None else 0xBAD000) + self.id
+        disk = (FIRST_DISK if self._original_disk is None else 0xBAD000) + self.id
         endpoint = self._world.network.endpoint(computer, process, disk)
         if self.table_is_damaged:
             self._world.note(f"n{self.node}: the table is damaged")
@@ -167,7 +180,10 @@ class SimulatedMember:
             )
             voters = config.members if config.consensus.signs else Members(birth.voters)
             settings = msgspec.structs.replace(config.settings, priority=config.settings.priority * self.id)
-            group = host.open_group(DEFAULT_GROUP, config.consensus, self._machine, voters, settings)
+            if self.is_member:
+                group = host.open_group(DEFAULT_GROUP, config.consensus, self._machine, voters, settings)
+            else:
+                group = CatalogFollower(host, self._machine, settings).group
             self.keyspaces = Keyspaces(host, group, config.consensus, settings)
             self.buckets = self._world.open_buckets(self.node, host, group)
         except NewerFormat as error:
@@ -184,18 +200,37 @@ class SimulatedMember:
             computer.count("a torn tail cut")
         endpoint.was_removed = partial(was_removed, host, group)
         endpoint.disk_conflict = partial(disk_conflict, host, group)
+        if self.is_member:
+            self._start_member(host, group, birth)
+        else:
+            self._start_data_node(host, group)
+        if self.group is not None and self.node in self._world.serving_nodes:
+            self._world.workload.serve(self.node, host, group)
+
+    def _start_data_node(self, host: Host, group: Group) -> None:
+        self.host, self.group = host, group
+        self._world.damage_limits.began(self.node)
+        self._world.data_nodes.check_copy(self.node, group)
+        group.on_installed.append(partial(self._world.data_nodes.check_copy, self.node, group))
+        host.start(CatalogDirectory(host, group, host.initial_addresses))
+        NodeRegistration(host, group, self.describe()).start()
+
+    def _start_member(self, host: Host, group: Group, birth: Birth) -> None:
+        def registered(refused: object) -> None:
+            if refused is None:
+                NodeRegistration(host, group, self.describe()).start()
+
+        CatalogPublisher(host, group)
         info = MemberInfo(self.id, birth.name, (peer_url(self.id),), ())
-        lifecycle = MemberLifecycle(host, group, birth, info, config.settings, self.version)
+        lifecycle = MemberLifecycle(host, group, birth, info, self._config.settings, self.version, registered)
         if self._original_disk is not None:
             self.empty_disk_group = group
         else:
             self.host, self.group = host, group
             group.observers.append(self._applied)
             self._world.judge.began(self.node, group)
-        host.start()
+        host.start(lifecycle.directory)
         lifecycle.start()
-        if self.group is not None and self.node not in self._world.traitors:
-            self._world.workload.serve(self.node, host, group)
 
     def _failed(self, failure: StorageError) -> None:
         """End the process after a failure. Pending requests are answered first, as in the real server."""
@@ -219,7 +254,7 @@ class SimulatedMember:
         return _ObservedDatabase(
             table,
             self._config.consensus.signs,
-            partial(judge.read, self.node),
+            partial(judge.read, self.node) if self.is_member else lambda query, answer: None,
             judge.replay.own_machine,
             self.version,
             self._world.make_application,
@@ -237,6 +272,8 @@ class SimulatedMember:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         self._world.judge.applied(self.node, entry, outcome)
+        if self.group is not None:
+            self._world.data_nodes.applied(self.group)
 
     def _turned(self) -> None:
         """Check that a member with an empty disk takes no part in the consensus."""

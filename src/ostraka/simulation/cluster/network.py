@@ -16,6 +16,7 @@ import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
+from ostraka.simulation.cluster.data_nodes import FIRST_ID
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
 from ostraka.transport.network import Channel, Receiver
@@ -306,7 +307,8 @@ class Endpoint:
     def connect(self, members: Mapping[NodeId, str], configured: Index = 0) -> None:
         self._computer.effect("connect")
         former, self.peers = self.peers, members.keys() - {self.id}
-        self.addresses = {member for member, url in members.items() if url}
+        called, self.addresses = self.addresses, {member for member, url in members.items() if url}
+        former = former - {node for node in self.addresses - called if node >= FIRST_ID}  # Links on demand.
         self._configured = configured
         self._network.update_links(self, former)
 

@@ -14,7 +14,7 @@ import msgspec
 from ostraka.consensus.raft import RAFT
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.machine import MakeApplication
-from ostraka.errors import OstrakaError
+from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.events import Event
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Epoch, Instant, NodeId, roll
@@ -23,6 +23,7 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.snapshots.transfer import CHUNK_TIMEOUT, MAX_ATTEMPTS
 from ostraka.simulation.cluster.computer import Crashed
+from ostraka.simulation.cluster.data_nodes import FIRST_ID, DataNodes
 from ostraka.simulation.cluster.member import ClusterConfig, SimulatedMember, peer_url
 from ostraka.simulation.cluster.network import SimulatedNetwork
 from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
@@ -103,15 +104,21 @@ class World:
         misfortunes: Sequence[type[Fault] | PlannedFault] | None = None,
         settings: Settings | None = None,
         interventions: tuple[str, ...] = (),
+        data_nodes: int = 0,
+        zones: int = 0,
     ) -> None:
         """Create the cluster of a seed. The options are those of `Scenario`. `settings`: None: drawn from the seed.
 
         `workload` is a name in `WORKLOADS`, a function that creates a workload, or a class whose object is replicated.
         `sink` receives the events of the trace. `misfortunes` is the former name of `faults`.
         """
+        if consensus.signs and (data_nodes or zones):
+            raise ConfigurationError("PBFT has neither data nodes nor zones; use raft or multipaxos")
         faults = misfortunes if faults is None else faults
         options = (seed, consensus.name, _name_of(workload), nodes, clients, calls, left_out)
-        self.scenario: Final = Scenario(*options, faults=_as_texts(faults), interventions=interventions)
+        self.scenario: Final = Scenario(
+            *options, faults=_as_texts(faults), interventions=interventions, data_nodes=data_nodes, zones=zones
+        )
         self.seed: Final = seed
         self.now: Instant = 0
         self.counts: Final[Counter[str]] = Counter()  # Counts of notable events, by kind, for the report.
@@ -128,7 +135,8 @@ class World:
         config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, self.dice("pieces")))
         self._world_dice: Final = self.dice("world")
         self.consensus: Final[Consensus] = consensus
-        self.nodes: Final[list[NodeId]] = list(config.members.voters)  # Ids of all nodes except traitors.
+        self.nodes: Final[list[NodeId]] = list(config.members.voters)  # Ids of all members except traitors.
+        self.data_nodes: Final = DataNodes(self)
         self.destroyed: Final[set[NodeId]] = set()  # Ids of nodes whose disks are lost.
         self.traitors: Final[set[NodeId]] = set()  # Ids of Byzantine nodes and their twins: see `traitors`.
         self.judge: Final[Judge] = Judge(self, consensus.name)
@@ -139,6 +147,8 @@ class World:
             node: SimulatedMember(self, node, config, Birth("", config.members.voters, urls, f"n{node}"))
             for node in self.nodes
         }
+        for _ in range(data_nodes):
+            self._new_data_node()
         self.network: Final = SimulatedNetwork(self, self.dice("network"))
         self.network.on_send = self.judge.sent
         self.workload: Final = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
@@ -147,12 +157,23 @@ class World:
         self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
+        copies = min(copies, 3) if data_nodes else copies  # A group of a keyspace has three replicas.
         self.damage_limits: Final = DamageLimits(copies if consensus.can_recover_log and not changes else 0)
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
         kinds = drawable_faults(self.consensus, nodes, self.seed)
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
+
+    @property
+    def all_nodes(self) -> list[NodeId]:
+        """The members and the data nodes."""
+        return self.nodes + self.data_nodes.ids
+
+    @property
+    def serving_nodes(self) -> list[NodeId]:
+        """The nodes that the workload's clients call. Data nodes don't have the default keyspace."""
+        return self.all_nodes if getattr(self.workload, "uses_data_nodes", False) else self.nodes
 
     def dice(self, concern: str) -> Random:
         """Create a random source for one purpose. Draws from it do not affect the other random sources."""
@@ -208,6 +229,8 @@ class World:
         self.note(f"n{node}: its disk is lost for good")
         self.destroyed.add(node)
         self.crash(node)
+        if node in self.data_nodes.ids:
+            self.remove_node(node)
 
     def crash_after_effects(self, node: NodeId, effects: int) -> None:
         """Crash the process of this node after this number of effects."""
@@ -243,8 +266,11 @@ class World:
         self.trace.died(node)
         self.network.died(node)
         self.judge.died(node)
-        self.workload.died(node)
-        if self.members[node].removed:
+        if node < FIRST_ID or node in self.serving_nodes:
+            self.workload.died(node)
+        if self.members[node].removed and node >= FIRST_ID:
+            self.remove_node(node)
+        elif self.members[node].removed:
             self.member_churn.ended(node)
         else:
             self.at(self.now + MILLISECOND + roll(self._world_dice, self.max_restart_delay), partial(self.boot, node))
@@ -265,13 +291,34 @@ class World:
         """Add a node with an empty disk to the cluster."""
         self.members[node] = SimulatedMember(self, node, self._config)
         self.nodes.append(node)
+        self._begin_faults_on(node)
+
+    def add_data_node(self, zone: str | None = None) -> NodeId:
+        """Start another data node, and let it join. `zone`: None: the next one in turn."""
+        node = self._new_data_node()
+        if zone is not None:
+            self.members[node].zone = zone
+        self._begin_faults_on(node)
+        self.boot(node)
+        return node
+
+    def _new_data_node(self) -> NodeId:
+        node = max(FIRST_ID, max(self.members) + 1)
+        self.members[node] = SimulatedMember(self, node, self._config)
+        self.data_nodes.ids.append(node)
+        self.at(self.now, partial(self.data_nodes.join, node))
+        return node
+
+    def _begin_faults_on(self, node: NodeId) -> None:
         for fault in self.faults:
             if not self.faults_ended:
                 fault.begin_on(self, node)
 
     def remove_node(self, node: NodeId) -> None:
         """Remove a node from the cluster. It never returns."""
-        if node not in self.traitors:
+        if node in self.data_nodes.ids:
+            self.data_nodes.ids.remove(node)
+        elif node not in self.traitors:
             self.nodes.remove(node)
         self.workload.served.pop(node, None)
 
@@ -293,7 +340,7 @@ class World:
 
     def boot(self, node: NodeId) -> None:
         """Start a process on this node, unless one is running."""
-        if node in self.destroyed or (node not in self.nodes and (self.faults_ended or node not in self.traitors)):
+        if node in self.destroyed or (node not in self.all_nodes and (self.faults_ended or node not in self.traitors)):
             return
         self.members[node].boot()
         if self.crash_again_permille and roll(self._world_dice, 1000) < self.crash_again_permille:
@@ -330,14 +377,15 @@ class World:
     def start(self, late: Sequence[Fault] = ()) -> None:
         """Start the nodes, the clients, and all faults except the late ones."""
         names = tuple(f"{fault.name}, strength {fault.strength}" for fault in self.faults)
-        run = (self.seed, self.consensus.name, self.scenario.workload, tuple(self.nodes), names)
+        run = (self.seed, self.consensus.name, self.scenario.workload, tuple(self.all_nodes), names)
         checks = self.judge.checks()
         self.trace.add(Run, *run, tuple(checks), tuple(map(rule_of, checks.values())), self.scenario.interventions)
         for fault in self.faults:
             if fault not in late:
                 fault.begin(self)
-        for node in self.nodes:
+        for node in self.all_nodes:
             self.at(roll(self._world_dice, 20 * MILLISECOND), partial(self.boot, node))
+        self.data_nodes.send_requests()
         self.workload.begin()
 
     def _run(self, fault_duration: Duration) -> None:
@@ -355,7 +403,7 @@ class World:
         self._end_faults()
         self._settle()
         self.note("the last power cut")
-        for node in self.nodes:
+        for node in self.all_nodes:
             self.crash(node)
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
         self.wait_until(self._all_up_to_date, "nodes have replayed their logs")
@@ -370,12 +418,13 @@ class World:
             fault.end(self)
         for traitor in sorted(self.traitors):
             self.crash(traitor)
-        for node in self.nodes:
+        for node in self.all_nodes:
             self.at(self.now, partial(self.boot, node))
         self.workload.served.clear()
         self.wait_until(self._removed_members_ended, "removed nodes have ended")
+        self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
         self.wait_until(
-            lambda: len(self.workload.served) == len(self.nodes), "nodes have served a client", self._excuse
+            lambda: len(self.workload.served) == len(self.serving_nodes), "nodes have served a client", self._excuse
         )
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
 
@@ -410,7 +459,8 @@ class World:
 
     def _all_up_to_date(self) -> bool:
         groups = [self.members[node].group for node in self.nodes]
-        return all(group is not None and group.applied == self.judge.length for group in groups)
+        is_applied = all(group is not None and group.applied == self.judge.length for group in groups)
+        return is_applied and self.data_nodes.are_current()
 
     def wait_until(
         self,
@@ -443,6 +493,8 @@ class World:
         The only reason is a high load: such a node executes entries about as fast as the cluster decides new ones. It
         must catch up after the load has ended.
         """
+        if not self.workload.served.keys() >= {*self.serving_nodes} - {*self.nodes}:
+            return ""
         before = {node: group.applied for node in self.nodes if (group := self.members[node].group) is not None}
         decided = self.judge.length
         self._process_until(self.now + SECOND)
@@ -456,7 +508,7 @@ class World:
 
     def _describe_state(self) -> str:
         lines = [f"  open: {call}" for call in self.workload.under_way()[:10]]
-        for node in self.nodes:
+        for node in self.all_nodes:
             group = self.members[node].group
             removed = ", removed" if node in self.member_churn.removed else ""
             lines.append(f"  n{node}{removed}: {'down' if group is None else group.status()}")

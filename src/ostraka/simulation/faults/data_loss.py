@@ -34,7 +34,7 @@ class BitRot(RecurringFault):
 
         In half of the cases the member then crashes and reads it again.
         """
-        node = self._pick(world.nodes)
+        node = self._pick(world.all_nodes)
         damage = Damage.COPY if roll(self._dice, 4) == 0 else Damage.LOG
         if world.members[node].has_lost_its_disk or not world.damage_limits.allows(node, damage):
             return
@@ -61,7 +61,7 @@ class RottenTables(RecurringFault):
     mean_interval = 2 * SECOND
 
     def inject(self, world: World) -> None:
-        node = self._pick(world.nodes)
+        node = self._pick(world.all_nodes)
         if any(world.members[each].has_lost_its_disk for each in world.nodes):
             return  # The table is needed to detect that a member's disk was replaced.
         if world.damage_limits.allows(node, Damage.TABLE):

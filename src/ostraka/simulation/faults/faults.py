@@ -56,7 +56,7 @@ class Fault:
 
     def begin(self, world: World) -> None:
         """Start the fault."""
-        for node in world.nodes:
+        for node in world.all_nodes:
             self.begin_on(world, node)
 
     def begin_on(self, world: World, node: NodeId) -> None:
@@ -153,8 +153,8 @@ class Breaks(RecurringFault):
     mean_interval = 200 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        one = self._pick(world.nodes)
-        other = self._pick(world.nodes)
+        one = self._pick(world.all_nodes)
+        other = self._pick(world.all_nodes)
         if one != other:
             world.network.break_link((one, other))
             world.network.break_link((other, one))
@@ -166,7 +166,7 @@ class Partitions(RecurringFault):
 
     def inject(self, world: World) -> None:
         world.counts["a partition"] += 1
-        nodes = world.nodes
+        nodes = world.all_nodes
         shape = roll(self._dice, 8)
         if shape == 0:  # One node can't send, or can't receive.
             isolated = self._pick(nodes)
@@ -212,7 +212,7 @@ class Crashes(RecurringFault):
     mean_interval = 1200 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        nodes = world.nodes
+        nodes = world.all_nodes
         leader = next((node for node in nodes if world.leads(node)), nodes[0])
         world.crash(leader if self._dice.getrandbits(1) else self._pick(nodes))
 
@@ -222,7 +222,7 @@ class CrashesInside(RecurringFault):
     mean_interval = 1200 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        world.crash_after_effects(self._pick(world.nodes), 1 + roll(self._dice, 60))
+        world.crash_after_effects(self._pick(world.all_nodes), 1 + roll(self._dice, 60))
 
 
 class CrashesAtSyncs(RecurringFault):
@@ -231,7 +231,7 @@ class CrashesAtSyncs(RecurringFault):
 
     def inject(self, world: World) -> None:
         effect = ("sync_dir", "remove", "flush", "open")[roll(self._dice, 4)]
-        world.members[self._pick(world.nodes)].computer.crash_after_effect = (
+        world.members[self._pick(world.all_nodes)].computer.crash_after_effect = (
             effect if roll(self._dice, 4) == 0 else "sync wal"
         )
 
@@ -242,7 +242,7 @@ class PowerCuts(RecurringFault):
 
     def inject(self, world: World) -> None:
         world.counts["a power cut"] += 1
-        for node in world.nodes:
+        for node in world.all_nodes:
             world.crash(node)
 
 
@@ -271,7 +271,7 @@ class Pauses(RecurringFault):
     mean_interval = 500 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        world.pause(self._pick(world.nodes), self._between(20 * MILLISECOND, 400 * MILLISECOND))
+        world.pause(self._pick(world.all_nodes), self._between(20 * MILLISECOND, 400 * MILLISECOND))
 
 
 class Outages(RecurringFault):
@@ -279,11 +279,11 @@ class Outages(RecurringFault):
     mean_interval = 4 * SECOND
 
     def inject(self, world: World) -> None:
-        node, lasting = self._pick(world.nodes), self._between(SECOND, 5 * SECOND)
+        node, lasting = self._pick(world.all_nodes), self._between(SECOND, 5 * SECOND)
         if self._dice.getrandbits(1):
             world.pause(node, lasting)
         else:
-            links = [(a, b) for a in world.nodes for b in world.nodes if a != b and node in (a, b)]
+            links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and node in (a, b)]
             world.network.cut(links)
             world.at(world.now + lasting, partial(world.network.heal, links))
 
@@ -297,7 +297,7 @@ class LeadershipTransfers(RecurringFault):
     mean_interval = 800 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        leader = next((node for node in world.nodes if world.leads(node)), None)
+        leader = next((node for node in world.all_nodes if world.leads(node)), None)
         if leader is not None:
             world.transfer_leadership(leader, self._pick(world.nodes))
 
@@ -307,7 +307,7 @@ class ForgottenLeaders(RecurringFault):
     mean_interval = 400 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        world.deliver(self._pick(world.nodes), ForgetLeader())
+        world.deliver(self._pick(world.all_nodes), ForgetLeader())
 
 
 class SlowDisks(Fault):
@@ -321,7 +321,7 @@ class SlowDisks(Fault):
             faults.stall = (30, 100, 400)[self.strength - 1] * MILLISECOND
 
     def end(self, world: World) -> None:
-        for node in world.nodes:
+        for node in world.all_nodes:
             faults = world.members[node].disk.faults
             faults.latency, faults.stall_permille = SYNC_TIME, 0
 
@@ -332,7 +332,7 @@ class FullDisks(RecurringFault):
 
     def inject(self, world: World) -> None:
         """Make one disk full for a while: its files can't grow."""
-        disk = world.members[self._pick(world.nodes)].disk
+        disk = world.members[self._pick(world.all_nodes)].disk
         disk.faults.full = True
         world.at(world.now + self._between(50 * MILLISECOND, 800 * MILLISECOND), partial(self._free_space, disk))
 
@@ -341,7 +341,7 @@ class FullDisks(RecurringFault):
 
     def end(self, world: World) -> None:
         super().end(world)
-        for node in world.nodes:
+        for node in world.all_nodes:
             world.members[node].disk.faults.full = False
 
 
@@ -350,15 +350,15 @@ class StalledDisks(RecurringFault):
     mean_interval = 1500 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        leader = next((node for node in world.nodes if world.leads(node)), world.nodes[0])
-        disk = world.members[leader if self._dice.getrandbits(1) else self._pick(world.nodes)].disk
+        leader = next((node for node in world.all_nodes if world.leads(node)), world.all_nodes[0])
+        disk = world.members[leader if self._dice.getrandbits(1) else self._pick(world.all_nodes)].disk
         world.counts["a stalled disk"] += 1
         disk.stall()
         world.at(world.now + self._between(100 * MILLISECOND, 1500 * MILLISECOND), disk.resume)
 
     def end(self, world: World) -> None:
         super().end(world)
-        for node in world.nodes:
+        for node in world.all_nodes:
             world.members[node].disk.resume()
 
 
@@ -374,7 +374,7 @@ class OwnFlushes(RecurringFault):
     mean_interval = 100 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        world.members[self._pick(world.nodes)].flush_table()
+        world.members[self._pick(world.all_nodes)].flush_table()
 
 
 class FailingDisks(Fault):
@@ -384,7 +384,7 @@ class FailingDisks(Fault):
         world.members[node].disk.faults.failing_permille = self.strength
 
     def end(self, world: World) -> None:
-        for node in world.nodes:
+        for node in world.all_nodes:
             world.members[node].disk.faults.failing_permille = 0
 
 
@@ -405,7 +405,7 @@ class Jumps(RecurringFault):
         if world.trusts_clocks:
             return
         world.counts["a clock that jumped"] += 1
-        node, duration = self._pick(world.nodes), self._between(MILLISECOND, 500 * MILLISECOND)
+        node, duration = self._pick(world.all_nodes), self._between(MILLISECOND, 500 * MILLISECOND)
         computer = world.members[node].computer
         if self._dice.getrandbits(1):
             computer.jump(4 * duration)

@@ -17,7 +17,7 @@ class Flapping(RecurringFault):
     mean_interval = 100 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        links = [(a, b) for a in world.nodes for b in world.nodes if a != b and roll(self._dice, 4) == 0]
+        links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and roll(self._dice, 4) == 0]
         world.network.cut(links)
         world.at(world.now + self._between(5 * MILLISECOND, 80 * MILLISECOND), partial(world.network.heal, links))
 
@@ -27,7 +27,7 @@ class SlowLinks(Fault):
 
     def begin(self, world: World) -> None:
         longest = (3, 15, 60)[self.strength - 1] * MILLISECOND
-        pairs = [(a, b) for a in world.nodes for b in world.nodes if a != b]
+        pairs = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b]
         world.network.faults.link_delays = {
             link: roll(self._dice, longest) for link in pairs if roll(self._dice, 3) == 0
         }
@@ -42,8 +42,8 @@ class Lags(RecurringFault):
 
     def inject(self, world: World) -> None:
         """Delay all frames to a follower, or those from one member, until the next occurrence."""
-        node = self._pick([each for each in world.nodes if not world.leads(each)] or world.nodes)
-        senders = world.nodes if roll(self._dice, 3) else [self._pick(world.nodes)]
+        node = self._pick([each for each in world.all_nodes if not world.leads(each)] or world.all_nodes)
+        senders = world.all_nodes if roll(self._dice, 3) else [self._pick(world.all_nodes)]
         lag = self._between(20 * MILLISECOND, 300 * MILLISECOND)
         world.network.faults.lags = {(sender, node): lag for sender in senders}
 
@@ -97,9 +97,9 @@ class ConnectionFault(RecurringFault):
     mean_interval = 900 * MILLISECOND
 
     def inject(self, world: World) -> None:
-        leaders = [node for node in world.nodes if world.leads(node)]
-        node = self._pick(leaders if leaders and roll(self._dice, 3) else world.nodes)
-        if peers := [peer for peer in world.nodes if peer != node]:
+        leaders = [node for node in world.all_nodes if world.leads(node)]
+        node = self._pick(leaders if leaders and roll(self._dice, 3) else world.all_nodes)
+        if peers := [peer for peer in world.all_nodes if peer != node]:
             self.disconnect(world, node, peers)
 
     def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:

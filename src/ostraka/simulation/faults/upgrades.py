@@ -46,7 +46,7 @@ class Upgrades(RecurringFault):
         if any(self._use_next_version(world, node) for node in world.nodes):
             world.counts["a command of the next version"] += 1
             return
-        old = [node for node in world.nodes if world.members[node].version < NEXT_VERSION]
+        old = [node for node in world.all_nodes if world.members[node].version < NEXT_VERSION]
         back = roll(self._dice, 8) == 0
         if not old and not back:
             return

@@ -202,12 +202,15 @@ class Judge:
         world = self._world
         if node in world.traitors:
             return
-        if self._log_recorder is not None:
+        is_member = world.members[node].is_member
+        if self._log_recorder is not None and is_member:
             self._log_recorder.observe(node, group.engine)
         for observe in self.on_turn:
             observe(node)
         if node in world.damage_limits.damaged and self._has_recovered(node):
             world.counts["damage repaired"] += 1
+        if not is_member:
+            return
         now = (*self._engine_judge.state(group.engine), group.applied)
         if now == self._seen.get(node):
             return  # Most turns change no checked value.

@@ -27,6 +27,8 @@ class Scenario(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     # Planned faults in their text form: see `fault_plan`. None: drawn from the seed.
     faults: tuple[str, ...] | None = None
     interventions: tuple[str, ...] = ()  # Faults that the user adds: see `faults.interventions`.
+    data_nodes: int = 0  # Number of data nodes.
+    zones: int = 0  # Number of zones, over which all nodes are spread. 0: nodes have no zones.
 
     @property
     def fault_duration(self) -> Duration:
@@ -36,9 +38,9 @@ class Scenario(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     def command(self) -> str:
         """The command that repeats the run."""
         words = ["ostraka", "simulate", "--seed", str(self.seed)]
-        for name in ("engine", "workload", "nodes", "clients", "calls"):
+        for name in ("engine", "workload", "nodes", "data_nodes", "zones", "clients", "calls"):
             if getattr(self, name) != getattr(Scenario(), name):
-                words += [f"--{name}", str(getattr(self, name))]
+                words += [f"--{name.replace('_', '-')}", str(getattr(self, name))]
         if self.left_out:
             words += ["--left-out", ",".join(map(str, self.left_out))]
         if self.fault_duration != Scenario().fault_duration:

@@ -72,6 +72,7 @@ class BucketClients(RecordedWorkload):
     """Clients of three buckets. Half of them have sessions. Implements `registers.StagedWorkload`."""
 
     min_fault_duration = 8 * SECOND  # The members notice changes of the ring once a second.
+    uses_data_nodes = True
 
     def __init__(self, world: World, dice: Dice) -> None:
         if world.consensus.signs:
@@ -127,7 +128,7 @@ class BucketClients(RecordedWorkload):
 
     def is_ready(self) -> bool:
         """True if all nodes serve all buckets."""
-        return all(self._number(node, name) is not None for node in self._world.nodes for name in self.types)
+        return all(self._number(node, name) is not None for node in self._world.all_nodes for name in self.types)
 
     def _propose_missing(self, node: NodeId) -> None:
         group = self._world.members[node].group
@@ -269,7 +270,7 @@ class BucketClients(RecordedWorkload):
         """Wait until all replicas are equal, read all keys at all nodes, and check the history."""
         world = self._world
         self.wait_until_equal()
-        for node in world.nodes:
+        for node in world.all_nodes:
             for key in KEYS:
                 program: Any = self._read(key, Memory(None))
                 self._begin(Call(self._new_client(), node, "final", key, program))
@@ -281,7 +282,7 @@ class BucketClients(RecordedWorkload):
 
     def _are_equal(self) -> bool:
         """True if the ring has settled, and all owners of each partition have the same rows."""
-        opened = {node: self._buckets(node) for node in self._world.nodes}
+        opened = {node: self._buckets(node) for node in self._world.all_nodes}
         drivers = {node: each.driver for node, each in opened.items() if each is not None and each.driver is not None}
         settled = [each for each in opened.values() if each is not None and _is_settled(each)]
         if len(drivers) < len(opened) or len(settled) < len(opened):

@@ -121,7 +121,7 @@ class RecordedWorkload:
         self._world.at(self._world.now + 1 + roll(self._dice, 2 * self._pause), partial(self._call, client))
 
     def _call(self, client: int) -> None:
-        nodes = self._world.nodes
+        nodes = self._world.serving_nodes
         node = nodes[roll(self._dice, len(nodes))]
         if self._over:
             return

@@ -96,6 +96,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--nodes", type=_positive, default=0, metavar="N", help="number of members; default: chosen by the seed"
     )
+    parser.add_argument("--data-nodes", type=_positive, default=0, metavar="N", help="number of data nodes")
+    parser.add_argument("--zones", type=_positive, default=0, metavar="N", help="number of zones of the nodes")
     parser.add_argument("--clients", type=_positive, default=0, metavar="N", help="maximum number of clients")
     parser.add_argument(
         "--calls", type=_positive, default=0, metavar="N", help="maximum number of calls before the faults end"

@@ -1,0 +1,84 @@
+"""The data nodes of a simulated cluster: they join, and their copies of the catalog are checked."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ostraka.database.cluster import catalog
+from ostraka.database.commands import VERSION_12, AddNode, FindNode, ReadStatus, TokenRenew, encode
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import MILLISECOND, Duration, Index, NodeId, roll
+from ostraka.model.requests import Request
+from ostraka.node.group import Group
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+
+FIRST_ID: Final[NodeId] = 101  # Members have lower ids.
+INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to join, and between two checked requests.
+
+
+class DataNodes:
+    """A copy of the catalog equals the members' rows at its version. A data node's request is executed at most once."""
+
+    def __init__(self, world: World) -> None:
+        self.ids: Final[list[NodeId]] = []  # Without those that were removed or destroyed.
+        self._world: Final = world
+        self._dice: Final = world.dice("data nodes")
+        self._catalogs: Final[dict[Index, dict[bytes, bytes]]] = {}
+
+    def join(self, node: NodeId) -> None:
+        """Let any member add this node, again and again until it has the catalog."""
+        world = self._world
+        if node not in self.ids or self.has_joined(node):
+            return
+        world.at(world.now + INTERVAL, partial(self.join, node))
+        asked = world.members[world.nodes[roll(self._dice, len(world.nodes))]]
+        if asked.group is not None and asked.group.query(ReadStatus()).cluster_version >= VERSION_12:
+            request = Request(encode(AddNode(world.members[node].describe())))
+            asked.post(partial(asked.group.propose, request, lambda reply, error: None))
+        elif world.faults_ended:
+            world.upgrade_members(VERSION_12)
+
+    def has_joined(self, node: NodeId) -> bool:
+        """True if this data node runs, and finds itself in its catalog."""
+        group = self._world.members[node].group
+        return group is not None and group.query(FindNode(node)) is not None
+
+    def applied(self, group: Group) -> None:
+        """Remember the catalog of a member that has executed an entry."""
+        if self.ids and group.applied not in self._catalogs:
+            self._catalogs[group.applied] = catalog.rows(group.table)
+
+    def check_copy(self, node: NodeId, group: Group) -> None:
+        """Check the catalog of a data node."""
+        version = group.status().applied
+        expected = self._catalogs.get(version)
+        assert expected in (None, catalog.rows(group.table)), f"n{node} has a wrong catalog of version {version}"
+
+    def are_current(self) -> bool:
+        """True if all data nodes have the present catalog."""
+        expected = self._catalogs.get(self._world.judge.length)
+        groups = [self._world.members[node].group for node in self.ids]
+        return all(each is not None and not each.log_damage and catalog.rows(each.table) == expected for each in groups)
+
+    def send_requests(self) -> None:
+        """Let any data node read and propose in the default group, until the faults end."""
+        world = self._world
+        if self.ids and not world.faults_ended:
+            world.at(world.now + INTERVAL, self.send_requests)
+            member = world.members[self.ids[roll(self._dice, len(self.ids))]]
+            if member.group is not None:
+                member.post(partial(self._request, member.node, member.group, world.judge.length))
+
+    def _request(self, node: NodeId, group: Group, decided: Index) -> None:
+        def answered(reply: bytes | None, error: OstrakaError | None) -> None:
+            if error is None:
+                assert group.status().applied >= decided, f"n{node} reads a catalog without entry {decided}"
+                self.check_copy(node, group)
+                self._world.counts["a request of a data node"] += 1
+
+        group.read_index(partial(answered, None))
+        unique = Request(encode(TokenRenew((b"%d" % self._dice.getrandbits(64),))))
+        self._world.judge.effects.propose(group, unique, answered)

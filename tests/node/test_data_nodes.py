@@ -1,0 +1,93 @@
+"""Data nodes in a small cluster: their copies of the catalog, their requests, and their place in the buckets' ring."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.database import commands as c
+from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster import catalog
+from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.model.buckets import ValueType
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.model.requests import Request
+from ostraka.node.catalog import publisher
+
+from .small_cluster import Cluster
+
+
+@pytest.fixture
+def cluster():
+    cluster = Cluster()
+    cluster.join(7, "east")
+    return cluster
+
+
+def users(node):
+    return [each.name for each in node.default.query(ReadAuth()).users()]
+
+
+def propose(node, command):
+    answers = []
+    node.default.propose(Request(c.encode(command)), lambda reply, error: answers.append(error or users(node)))
+    return answers
+
+
+def test_keys_and_renewals_of_tokens_do_not_reach_a_data_node(cluster):
+    node, changes = cluster.nodes[7], []
+    for command in (c.UserAdd("root", b"hash"), c.UserGrantRole("root", "root"), c.AuthEnable()):
+        cluster.do(command)
+    cluster.wait(0.01)
+    assert cluster.do(c.TokenCreate("root", b"digest", 60, node.default.query(ReadAuth()).revision)).index
+    cluster.wait(1)
+    node.default.on_installed.append(lambda: changes.append(None))
+    assert cluster.do(c.ForServer(c.Put(b"key", b"value"))) == c.PutDone(2)
+    cluster.do(c.TokenRenew((b"digest",)))
+    cluster.wait(1)
+    assert not changes
+    assert dict(node.default.table.scan(b"\x01", None)) == catalog.rows(cluster.nodes[1].default.table)
+
+
+@pytest.mark.parametrize("remembered", [1, 100])
+def test_a_node_gets_the_changes_that_it_has_missed(cluster, monkeypatch, remembered):
+    monkeypatch.setattr(publisher, "MAX_CHANGES", remembered)
+    cluster.do(c.UserAdd("old"))
+    cluster.wait(2)
+    down = cluster.kill(7)
+    for command in (c.UserDelete("old"), c.UserAdd("a"), c.UserAdd("b")):
+        cluster.do(command)
+    node = cluster.start(7, down.disk.files, down.store)
+    assert users(node) == ["old"], "the copy is durable"
+    cluster.until(lambda: users(node) == ["a", "b"])
+
+
+def test_the_errors_of_proposals_are_truthful(cluster):
+    node = cluster.nodes[7]
+    lost = propose(node, c.UserAdd("a"))
+    cluster.loop.turn()
+    cluster.kill(node.default.engine.source)
+    assert isinstance(cluster.until(lambda: lost)[0], OutcomeUnknown)
+    cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+    done = propose(node, c.UserAdd("b"))
+    assert cluster.until(lambda: done) == [["b"]], "the answer comes with its change"
+    cluster.kill(node.default.engine.source)
+    cluster.until(lambda: not node.default.leader)
+    refused = propose(node, c.UserAdd("c"))
+    assert isinstance(cluster.until(lambda: refused)[0], NotExecuted)
+
+
+def test_the_ring_follows_nodes_and_zones(cluster):
+    def ring():
+        found = cluster.nodes[1].buckets.known().ring
+        return found and not found.before and {each.member: each.domain for each in found.members}
+
+    cluster.join(8, "east", machine=7)
+    cluster.do(c.CreateBucket("b", next(iter(ValueType)), 3, 2, 2, 2, True, (1, 2, 3)))
+    assert cluster.until(ring) == {1: "", 2: "", 3: "", 7: "east"}
+    cluster.join(9, "west")
+    cluster.until(lambda: ring() == {1: "", 2: "", 3: "", 7: "east", 9: "west"})
+    for node in (1, 7, 9):
+        cluster.do(c.SetNodeState(node, c.NodeState.DRAINING))
+    cluster.until(lambda: ring() == {2: "", 3: "", 9: "west"})
+    cluster.do(c.SetNodeState(7, c.NodeState.ACTIVE))
+    cluster.until(lambda: ring() == {2: "", 3: "", 7: "east"})

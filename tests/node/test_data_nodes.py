@@ -35,9 +35,9 @@ def propose(node, command):
 
 def test_keys_and_renewals_of_tokens_do_not_reach_a_data_node(cluster):
     node, changes = cluster.nodes[7], []
-    for command in (c.UserAdd("root", b"hash"), c.UserGrantRole("root", "root"), c.AuthEnable()):
+    for command in (c.UserAdd("root"), c.UserGrantRole("root", "root"), c.AuthEnable()):
         cluster.do(command)
-    cluster.wait(0.01)
+    cluster.until(lambda: node.default.query(ReadAuth()).enabled)
     assert cluster.do(c.TokenCreate("root", b"digest", 60, node.default.query(ReadAuth()).revision)).index
     cluster.wait(1)
     node.default.on_installed.append(lambda: changes.append(None))

@@ -226,7 +226,12 @@ class Database:
             LeaseTimeToLive: self._time_to_live,
             **dict.fromkeys(get_args(AuthCommand), self._change_auth),
         }
-        self._member_commands: Final[dict[type[Command], _Execute]] = {
+        self._member_commands: Final = self._member_handlers()
+        self.load(table)
+
+    def _member_handlers(self) -> dict[type[Command], _Execute]:
+        """The methods for the commands that only nodes propose."""
+        handlers: dict[type[Command], _Execute] = {
             Publish: self._publish,
             InitialMembers: partial(self._change_members, members.set_initial),
             AddMember: partial(self._change_members, members.add),
@@ -263,9 +268,9 @@ class Database:
             **dict.fromkeys((DeleteKeyspace, DeleteClosedKeyspace), self._delete_keyspace),
             Calls: self._call_application,
         }
-        for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if byzantine else ():
-            self._member_commands[kind] = partial(self._execute_if_permitted, is_permitted, self._member_commands[kind])
-        self.load(table)
+        for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if self._byzantine else ():
+            handlers[kind] = partial(self._execute_if_permitted, is_permitted, handlers[kind])
+        return handlers
 
     def load(self, table: Table) -> None:
         """Replace everything in memory by the state in this table."""

@@ -15,7 +15,7 @@ from ostraka.node.group import Group
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
-FIRST_ID: Final[NodeId] = 101  # Members have lower ids.
+DATA_NODE_IDS: Final = range(900_001, 901_000)  # Far above the ids that `MemberChurn` draws.
 INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to join, and between two checked requests.
 
 

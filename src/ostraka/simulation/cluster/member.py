@@ -27,7 +27,7 @@ from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.keyspaces.sharded import Keyspaces
 from ostraka.server.tasks.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
 from ostraka.simulation.cluster.computer import Computer, Crashed
-from ostraka.simulation.cluster.data_nodes import FIRST_ID
+from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.cluster.disk import SimulatedDisk
 from ostraka.simulation.cluster.keys import FakeSigner, with_keys
 from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VERSION_COMMAND, NEXT_VERSION_ROW
@@ -107,7 +107,7 @@ class SimulatedMember:
         """Create a member. Without a birth record, it joins a running cluster, and creates one at its first start."""
         self.node: Final = node
         self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
-        self.is_member: Final = node < FIRST_ID
+        self.is_member: Final = node not in DATA_NODE_IDS
         self.zone = f"z{node % world.scenario.zones + 1}" if world.scenario.zones else ""
         self.computer: Final = Computer(world, node, world.dice(f"loop of n{node}"))
         self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))

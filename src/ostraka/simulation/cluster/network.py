@@ -16,7 +16,7 @@ import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
-from ostraka.simulation.cluster.data_nodes import FIRST_ID
+from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
 from ostraka.transport.network import Channel, Receiver
@@ -308,7 +308,7 @@ class Endpoint:
         self._computer.effect("connect")
         former, self.peers = self.peers, members.keys() - {self.id}
         called, self.addresses = self.addresses, {member for member, url in members.items() if url}
-        former = former - {node for node in self.addresses - called if node >= FIRST_ID}  # Links on demand.
+        former = former - {node for node in self.addresses - called if node in DATA_NODE_IDS}  # Links on demand.
         self._configured = configured
         self._network.update_links(self, former)
 

@@ -23,7 +23,7 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.snapshots.transfer import CHUNK_TIMEOUT, MAX_ATTEMPTS
 from ostraka.simulation.cluster.computer import Crashed
-from ostraka.simulation.cluster.data_nodes import FIRST_ID, DataNodes
+from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS, DataNodes
 from ostraka.simulation.cluster.member import ClusterConfig, SimulatedMember, peer_url
 from ostraka.simulation.cluster.network import SimulatedNetwork
 from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
@@ -112,13 +112,10 @@ class World:
         `workload` is a name in `WORKLOADS`, a function that creates a workload, or a class whose object is replicated.
         `sink` receives the events of the trace. `misfortunes` is the former name of `faults`.
         """
-        if consensus.signs and (data_nodes or zones):
-            raise ConfigurationError("PBFT has neither data nodes nor zones; use raft or multipaxos")
         faults = misfortunes if faults is None else faults
         options = (seed, consensus.name, _name_of(workload), nodes, clients, calls, left_out)
-        self.scenario: Final = Scenario(
-            *options, faults=_as_texts(faults), interventions=interventions, data_nodes=data_nodes, zones=zones
-        )
+        additions = interventions, data_nodes, zones
+        self.scenario: Final = Scenario(*options, Scenario().minutes, _as_texts(faults), *additions)
         self.seed: Final = seed
         self.now: Instant = 0
         self.counts: Final[Counter[str]] = Counter()  # Counts of notable events, by kind, for the report.
@@ -142,23 +139,30 @@ class World:
         self.judge: Final[Judge] = Judge(self, consensus.name)
         self._config: Final = config
         self.member_churn: Final = MemberChurn(self, config.members, self.dice("census"))
-        urls: dict[NodeId, tuple[str, ...]] = {node: (peer_url(node),) for node in self.nodes}
-        self.members: Final = {
-            node: SimulatedMember(self, node, config, Birth("", config.members.voters, urls, f"n{node}"))
-            for node in self.nodes
-        }
-        for _ in range(data_nodes):
-            self._new_data_node()
+        self.members: Final[dict[NodeId, SimulatedMember]] = {}  # Also the data nodes.
+        self._add_first_nodes()
         self.network: Final = SimulatedNetwork(self, self.dice("network"))
         self.network.on_send = self.judge.sent
         self.workload: Final = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
         self._staged: Final = self.workload if isinstance(self.workload, StagedWorkload) else None
         self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
         self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
+        self.damage_limits: Final = self._damage_limits(nodes, settings)
+
+    def _add_first_nodes(self) -> None:
+        if self.consensus.signs and (self.scenario.data_nodes or self.scenario.zones):
+            raise ConfigurationError("PBFT has neither data nodes nor zones; use raft or multipaxos")
+        urls: dict[NodeId, tuple[str, ...]] = {node: (peer_url(node),) for node in self.nodes}
+        for node in self.nodes:
+            self.members[node] = SimulatedMember(self, node, self._config, Birth("", tuple(urls), urls, f"n{node}"))
+        for _ in range(self.scenario.data_nodes):
+            self._new_data_node()
+
+    def _damage_limits(self, nodes: int, settings: Settings) -> DamageLimits:
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
-        copies = min(copies, 3) if data_nodes else copies  # A group of a keyspace has three replicas.
-        self.damage_limits: Final = DamageLimits(copies if consensus.can_recover_log and not changes else 0)
+        copies = min(copies, 3) if self.scenario.data_nodes else copies  # A group of a keyspace has three replicas.
+        return DamageLimits(copies if self.consensus.can_recover_log and not changes else 0)
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
@@ -266,9 +270,9 @@ class World:
         self.trace.died(node)
         self.network.died(node)
         self.judge.died(node)
-        if node < FIRST_ID or node in self.serving_nodes:
+        if node not in DATA_NODE_IDS or node in self.serving_nodes:
             self.workload.died(node)
-        if self.members[node].removed and node >= FIRST_ID:
+        if self.members[node].removed and node in DATA_NODE_IDS:
             self.remove_node(node)
         elif self.members[node].removed:
             self.member_churn.ended(node)
@@ -303,7 +307,7 @@ class World:
         return node
 
     def _new_data_node(self) -> NodeId:
-        node = max(FIRST_ID, max(self.members) + 1)
+        node = next(each for each in DATA_NODE_IDS if each not in self.members)
         self.members[node] = SimulatedMember(self, node, self._config)
         self.data_nodes.ids.append(node)
         self.at(self.now, partial(self.data_nodes.join, node))

@@ -64,7 +64,7 @@ def test_a_node_gets_the_changes_that_it_has_missed(cluster, monkeypatch, rememb
 def test_the_errors_of_proposals_are_truthful(cluster):
     node = cluster.nodes[7]
     lost = propose(node, c.UserAdd("a"))
-    cluster.loop.turn()
+    node.default.step(cluster.loop.time)  # The proposal is on its way now.
     cluster.kill(node.default.engine.source)
     assert isinstance(cluster.until(lambda: lost)[0], OutcomeUnknown)
     cluster.until(lambda: cluster.leader(DEFAULT_GROUP))

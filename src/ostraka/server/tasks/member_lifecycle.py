@@ -324,9 +324,8 @@ class MemberLifecycle:
 
     def _raise_cluster_version(self, view: MembershipView) -> bool:
         """Raise the cluster's command version to the highest one that all nodes support."""
-        common = min(view.versions.get(node, 1) for node in view.configuration.everyone())
-        data_nodes = [each for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
-        common = min([common, *[each.version for each in data_nodes]])
+        versions = [each.version for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
+        common = min(versions + [view.versions.get(node, 1) for node in view.configuration.everyone()])
         overview: DatabaseStatus = self.group.query(ReadStatus())
         if common <= max(1, overview.cluster_version):
             return False

@@ -63,6 +63,7 @@ def test_a_node_gets_the_changes_that_it_has_missed(cluster, monkeypatch, rememb
 
 def test_the_errors_of_proposals_are_truthful(cluster):
     node = cluster.nodes[7]
+    cluster.until(lambda: node.default.leader)
     lost = propose(node, c.UserAdd("a"))
     node.default.step(cluster.loop.time)  # The proposal is on its way now.
     cluster.kill(node.default.engine.source)

@@ -523,7 +523,10 @@ def test_registered_peer_urls_replace_the_initial_ones():
     roster(world, ME, OTHER)
     assert world.host.links.directory.address_of(THIRD) == URLS[THIRD][0], "the initial address is used"
     ends(world, UPDATE, etcd.MemberUpdateRequest(ID=OTHER, peerURLs=["http://moved:1"]))
-    assert world.host.links.directory.address_of(OTHER) == "http://moved:1" and world.host.links.directory.address_of(7) is None
+    assert (
+        world.host.links.directory.address_of(OTHER) == "http://moved:1"
+        and world.host.links.directory.address_of(7) is None
+    )
 
 
 # Tests of PBFT clusters, whose members may lie.

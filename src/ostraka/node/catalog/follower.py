@@ -106,8 +106,8 @@ class CatalogFollower:
                     self._is_recovering = True
                 case events.LinkDown(self.source):
                     self._source_until = self.deadline = now
-                case events.LinkUp() if not self._source_life:
-                    self._source_until = self.deadline = now
+                case events.LinkUp(self.source):
+                    self._ask()
         if now >= self.deadline:
             self._tick(now)
         for token, pending in self._pending.items():
@@ -121,7 +121,8 @@ class CatalogFollower:
         timeout = self.settings.election_timeout
         self.deadline = now + timeout // QUESTIONS_PER_TIMEOUT
         if now >= self._source_until:
-            self.source, self._source_life, self._source_until = self._next_source(), 0, now + timeout
+            self.source, self._source_life = self._next_source(), 0
+            self._source_until = now + timeout if self.source in self._host.connected else self.deadline
         if now >= self._leader_until:
             self._follow(self._epoch, 0)
         self._ask()
@@ -157,8 +158,8 @@ class CatalogFollower:
             self._copy(frame)
             if frame.rows:
                 self._ask()
-        if member == self.source and frame.leader:
-            self._source_life = frame.member_life
+        if frame.leader and (member == self.source or not self._source_life):
+            self.source, self._source_life = member, frame.member_life
             self._leader_until = self._host.clock.now() + 2 * self.settings.election_timeout
             if member in self._meta.members.voters:
                 self._source_until = self._leader_until - self.settings.election_timeout

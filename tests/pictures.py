@@ -74,7 +74,7 @@ def save_labs(browser: Browser, folder: Path, names: list[str], scratch: Path) -
 
 
 def save_demo(browser: Browser, file: Path) -> None:
-    """Run the demo on a terminal, and save its dashboard while a killed member is down."""
+    """Run the demo on a terminal, and save its dashboard while a member is cut off."""
     reader, terminal = pty.openpty()
     printed = bytearray()
 
@@ -92,11 +92,13 @@ def save_demo(browser: Browser, file: Path) -> None:
             url = re.compile(rb"http://127\.0\.0\.1:\d+/ui/")
             until(lambda: bool(url.search(printed)), "the demo prints its URL")
             browser.open(url.findall(bytes(printed))[0].decode(), ["leads 3 members", "Kill"])
-            kill = """document.querySelector('button[aria-label="Kill n3"]')"""
-            until(lambda: browser.evaluate(f"{kill}?.disabled === false"), "the demo has shown its failover")
-            browser.evaluate(f"{kill}.click()")
-            time.sleep(6)  # The dashboard measures its rates over some seconds.
-            save_picture(browser, file, 1100, top="main h2", end="table")
+            cut = """document.querySelector('button[aria-label="Disconnect n3"]')"""
+            until(lambda: browser.evaluate(f"{cut}?.disabled === false"), "the demo has shown its failover")
+            time.sleep(30)  # The charts need some history.
+            browser.evaluate(f"{cut}.click()")
+            time.sleep(20)
+            browser.evaluate("document.styleSheets[0].insertRule('.faults { display: none }')")
+            save_picture(browser, file, 1100, end=".chart")
         finally:
             demo.send_signal(signal.SIGINT)
 

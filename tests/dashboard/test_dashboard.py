@@ -6,20 +6,29 @@ import asyncio
 import http.client
 import json
 import re
+import shutil
 import ssl
+import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote
 
+import msgspec
 import pytest
 
+from ostraka.api import etcd
+from ostraka.api.monitoring import Load
 from ostraka.client import Client
+from ostraka.client.diagnosis import answers
 from ostraka.dashboard import application
 from ostraka.dashboard.files import make_page
-from ostraka.harness.cluster import Cluster
+from ostraka.harness.cluster import Cluster, free_ports
+from ostraka.recipes import Queue, Registry
+from ostraka.recipes.saga_records import Progress
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
 from tests.process.conftest import COMMAND, FAST
@@ -41,8 +50,23 @@ def base(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         client.put("/app/users/ada", HOSTILE)
         client.put(f"/{HOSTILE}", "value")
         client.put("/two\nlines/inside", "value")
-        with client.lock("jobs"):
+        add_other_data(client, cluster.endpoints)
+        with client.lock("jobs"), Registry(client, "mail").register("10.0.0.7:25"):
             yield f"http://{cluster.endpoints[0]}/ui/"
+
+
+def add_other_data(client: Client, endpoints: list[str]) -> None:
+    client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True, splits=[b"m"]))
+    with Client(endpoints, timeout=30, keyspace="orders") as orders:
+        orders.put("shoes/red", HOSTILE)
+    client.call("/ostraka.v1.Buckets/Create", etcd.BucketCreateRequest(name="carts", type="set"))
+    client.bucket("carts").set("ada").add(HOSTILE)
+    client.call("/etcdserverpb.Auth/RoleAdd", etcd.AuthRoleAddRequest(name=HOSTILE))
+    with Queue(client, "work/thumbnails") as queue:
+        for _ in range(3):
+            queue.put("cat.jpg")
+    client.put("sagas/order/17", msgspec.json.encode(Progress(following="ship", error=HOSTILE)))
+    client.put("sagas/order/18", "null")
 
 
 def test_the_page_arrives_with_its_data_and_runs_only_its_own_script(base: str) -> None:
@@ -52,7 +76,7 @@ def test_the_page_arrives_with_its_data_and_runs_only_its_own_script(base: str) 
     assert not re.search(r"<link[^>]+href=\"(?!data:)|\bsrc=|\bimport\b", page), "the first view needs no other request"
     assert not re.search(r"[\"'`]/(v3|ui)/", page), "a proxy may add a prefix to the paths"
     [member] = first_data(page)["members"]
-    assert member["name"] == "n1" and member["role"] == "leader"
+    assert member["name"] == "n1" and member["health"]["leads"]
 
 
 def test_data_in_the_page_can_not_end_its_element() -> None:
@@ -77,35 +101,21 @@ def test_no_other_files_are_served(base: str, path: str) -> None:
 def test_events_describe_all_members(base: str) -> None:
     with urllib.request.urlopen(f"{base}events", timeout=30) as answer:
         assert answer.headers["content-type"].startswith("text/event-stream")
+        assert answer.headers["x-accel-buffering"] == "no"
         events = (json.loads(line.removeprefix(b"data: ")) for line in answer if line.strip())
-        event = next(each for each in events if "requests" in each["members"][0])
+        event = next(each for each in events if each["members"][0]["health"]["sample"])
     [member] = event["members"]
-    assert member["requests"] < 1e6 and member["watches"] <= 1
-    assert member["id"] == event["member"] and member["role"] == "leader" and member["revision"] >= 6
-
-
-def test_a_member_without_metrics_is_not_down(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Metrics take longer than a status, and an overloaded member may be late with them."""
-
-    async def status(url: str) -> dict[str, str]:
-        return {"role": "leader"}
-
-    def fetch(*arguments: object) -> str:
-        raise TimeoutError("timed out")
-
-    member: Any = SimpleNamespace(id=2, on_stop=[], access=SimpleNamespace(enabled=False))
-    dashboard = application.Dashboard(member, Router(), ssl.create_default_context)
-    monkeypatch.setattr(dashboard, "_status", status)
-    monkeypatch.setattr(application, "fetch", fetch)
-    asyncio.run(dashboard._ask(True, "1", "n1", "http://127.0.0.1:1"))
-    assert dashboard._states == {"1": {"id": "1", "name": "n1", "url": "http://127.0.0.1:1", "role": "leader"}}
+    health = member["health"]
+    assert health["sample"]["requests"] < 1e6 and health["sample"]["size"] > 0 and health["watches"] <= 3
+    assert member["id"] == event["member"] == event["leader"] and health["revision"] >= 6
 
 
 def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has just joined, and waits for its first state."""
-    group, sent = SimpleNamespace(leader=0), []
+    group, sent = SimpleNamespace(leader=0, byzantine=False), []
     member: Any = SimpleNamespace(id=2, on_stop=[], access=SimpleNamespace(enabled=False), group=group)
-    monkeypatch.setattr(application, "known_members", lambda member: [])
+    member.is_stopping = False
+    monkeypatch.setattr(application, "node_statuses", lambda member: [])
 
     async def ask() -> None:
         async def send(message: dict[str, Any]) -> None:
@@ -122,15 +132,24 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
 @pytest.mark.parametrize(
     ("view", "texts"),
     [
-        ("", ["n1 leads", "leader"]),
+        ("", ["n1 leads", "leader", "Mean disk sync", "was added"]),
         (f"keys/{quote('/app/', safe='')}", ["limits", "users/", "2 keys"]),
         (f"keys/{quote('/two' + chr(10) + 'lines/', safe='')}", ["inside"]),
         (f"key/{quote('/app/limits', safe='')}", ['"rate": 2', "History", "12345678901234567890"]),
         (f"difference/{quote('/app/limits/2/4', safe='')}", ['"rate": 0', '"rate": 2', "Compare revision"]),
         (f"key/{quote('/app/users/ada', safe='')}", [HOSTILE]),
         ("locks", ["jobs", "process", "lease"]),
+        ("events/user", [HOSTILE]),
+        ("keyspaces", ["m … last key", f"≈ {len('shoes/red' + HOSTILE)} B"]),
+        ("keys@orders/shoes%2F", ["Keys of orders", "red", "1 key"]),
+        ("key@orders/shoes%2Fred", [HOSTILE, "History"]),
+        ("buckets", ["carts", "set"]),
+        ("bucket@carts", ["ada", HOSTILE]),
+        ("bucket@carts/=ada", ["ada", HOSTILE]),
+        ("queues", ["work/thumbnails", "\n3\n"]),
+        ("sagas", ["order/17", "running", "ship", HOSTILE, "unreadable"]),
+        ("registries", ["mail", "10.0.0.7:25"]),
     ],
-    ids=["cluster", "keys", "folder with two lines", "history", "difference", "hostile value", "locks"],
 )
 def test_a_browser_shows_the_view(base: str, browser: Browser, view: str, texts: list[str]) -> None:
     """Users' text is shown as text, never as markup. Nothing is wider than the screen of a phone."""
@@ -139,13 +158,54 @@ def test_a_browser_shows_the_view(base: str, browser: Browser, view: str, texts:
     assert browser.evaluate("document.title") == "Ostraka"
     assert browser.evaluate("document.querySelectorAll('img').length") == 0
     assert browser.evaluate("document.documentElement.scrollWidth") <= 390
+    assert browser.evaluate(BROKEN_WORDS) == []
+    assert view == "registries" or "10.0.0.7" not in browser.evaluate("document.body.innerText")
+
+
+BROKEN_WORDS = """(() => {
+  const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT), broken = [];
+  while (texts.nextNode()) for (const word of texts.currentNode.data.matchAll(/\\w+/g)) {
+    const range = new Range();
+    range.setStart(texts.currentNode, word.index);
+    range.setEnd(texts.currentNode, word.index + word[0].length);
+    if (range.getClientRects().length > 1) broken.push(word[0]);
+  }
+  return broken;
+})()"""
+
+
+def test_a_hot_range_is_named(base: str, browser: Browser) -> None:
+    browser.open(f"{base}#/keyspaces", ["last key"])
+    for reads, is_hot in (([10, 900], True), ([700, 900], False), ([0, 9], False)):
+        loads = [Load("orders", key, each, 0, 2) for key, each in zip((b"", b"m"), reads, strict=True)]
+        browser.evaluate(f"monitoring.set('loads', {{ dueAt: Infinity, data: {msgspec.json.encode(loads).decode()} }})")
+        text = browser.evaluate("keyspaces().then((parts) => [parts[1].textContent, JSON.stringify(hotRanges())])")
+        assert ("99 % hot" in text[0]) == ("the range from “m”" in text[1]) == is_hot
+
+
+@pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not installed")
+def test_it_works_behind_nginx_with_default_settings(base: str, browser: Browser, tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    files = "".join(f"{each}_temp_path {each};" for each in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    server = f"server {{ listen {address}; location /db/ {{ proxy_pass {base.removesuffix('ui/')}; }} }}"
+    own = "daemon off; master_process off; pid pid; error_log stderr; events {}"
+    (tmp_path / "conf").write_text(f"{own} http {{ access_log off; {files} {server} }}")
+    with subprocess.Popen(["nginx", "-p", tmp_path, "-c", "conf"]) as nginx:
+        try:
+            until(lambda: answers(address, 30), "nginx listens")
+            browser.open(f"http://{address}/db/", ["n1 leads", "Mean latency"])
+            browser.open(f"http://{address}/db/ui#/keys/", ["app/"])
+            with urllib.request.urlopen(f"http://{address}/db/ui/events", timeout=30) as answer:
+                assert answer.readline().startswith(b"data: ")
+        finally:
+            nginx.terminate()
 
 
 SLOW = """
 window.EventSource = class {
   constructor() {
     let revision = 100;
-    const event = () => ({ member: "1", members: [{ id: "1", role: "leader", revision: ++revision }], findings: [] });
+    const event = () => ({ member: "1", members: [{ id: "1", health: { links: {}, revision: ++revision } }] });
     setInterval(() => this.onmessage?.({ data: JSON.stringify(event()) }), 20);
   }
   close() {}
@@ -257,16 +317,17 @@ def test_users_who_may_only_read_see_everything_and_change_nothing(base: str, br
         users.call("maintenance/alarm", root, action="ACTIVATE", **alarm)
         with urllib.request.urlopen(f"{base}events", timeout=30) as answer:  # This needs no login.
             events = (json.loads(line.removeprefix(b"data: ")) for line in answer if line.strip())
-            event = next(each for each in events if "role" in each["members"][0] and each["findings"] is None)
+            event = next(each for each in events if each["findings"] is None)
         [member] = event["members"]
-        assert member["role"] == "leader" and member["revision"] >= 6 and member["applied"] > 6 and member["size"] > 0
+        assert member["health"]["leads"] and member["health"]["revision"] >= 6 and member["health"]["applied"] > 6
         with pytest.raises(urllib.error.HTTPError, match="401"):
             urllib.request.urlopen(f"{base}findings", timeout=30)
 
         browser.open(base, ["leads", "The data of members differ", "Log in"])
         browser.evaluate("document.getElementById('account').focus()")
         browser.type("\r", "ada", "\t", "x", "\r")
-        until(lambda: "etcdctl alarm disarm" in browser.evaluate("document.body.innerText"), "ada has logged in")
+        until(lambda: "Mean latency" in browser.evaluate("document.body.innerText"), "ada has logged in")
+        browser.open(f"{base}#/events", ["You have no permission for this."])
         refusal = "You have no permission to change this key."
         browser.open(f"{base}#/key/{quote('/app/limits', safe='')}", ["data of members differ", "History", refusal])
         assert browser.evaluate("document.querySelectorAll('textarea').length") == 0

@@ -13,6 +13,7 @@ import pytest
 from ostraka.cli.demo import dashboard as demo_dashboard
 from ostraka.cli.demo.dashboard import DemoDashboard, Fault, Faults
 from ostraka.harness.proxies import Proxied
+from ostraka.harness.slow_disk import delay_file
 from tests.dashboard.browser import Browser
 from tests.process.conftest import FAST
 from tests.process.recorder import until
@@ -98,8 +99,11 @@ def test_its_buttons_inject_faults(dashboard: tuple[str, Faults], browser: Brows
     until(lambda: first.pid is not None, "n1 runs again")
     click("Disconnect n2")
     until(lambda: not second.healthy(), "n2 has no leader")
+    browser.open(url, ["Network partition: n1, n3 | n2", "cut off", "has lost its link to n2"])
     click("Reconnect n2")
     until(second.healthy, "n2 has a leader again")
+    click("Slow disk n2")
+    until(delay_file(second.data).exists, "the disk of n2 is slow")
     click("Pause n2")
     browser.open(url, ["paused"])
     click("Continue n2")

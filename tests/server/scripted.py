@@ -18,6 +18,7 @@ from ostraka.node.catalog.directory import Directory
 from ostraka.node.group import OperationDone
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.reads.waiting import ReadWaiters
+from ostraka.node.timeline import Timeline
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
@@ -52,6 +53,7 @@ class ScriptedHost:
     def __init__(self) -> None:
         self.identity = Identity(CLUSTER, ME, 0xD4)
         self.metrics = NodeMetrics()
+        self.timeline = Timeline()
         self.read_memory = ReadMemory()
         self.failed: StorageError | None = None
         self.clock = self.flusher = self.links = self

@@ -55,6 +55,23 @@ async def test_origin_and_host_are_checked(whitelist, request_line, host, origin
         assert await status_of(port, request_line, host, origin) == status
 
 
+@pytest.mark.parametrize(
+    ("origin", "is_accepted"),
+    [
+        (b"http://10.0.0.1:8080", True),
+        (b"http://proxy.example", True),
+        (b"https://any.example", True),
+        (b"http://evil.example", False),
+        (b"null", False),
+    ],
+)
+def test_behind_a_proxy_the_page_needs_its_header_and_a_known_name(origin, is_accepted):
+    rules, headers = BrowserRules(whitelist=["proxy.example"]), [(b"host", b"127.0.0.1:2379"), (b"origin", origin)]
+    assert rules.refusal({"scheme": "http", "headers": headers}, False), "also the browser's request for consent"
+    marked = {"scheme": "http", "headers": [*headers, (b"x-ostraka-page", b"1")]}
+    assert (rules.refusal(marked, False) is None) == is_accepted
+
+
 def test_with_tls_the_certificate_proves_the_name():
     headers = [(b"host", b"any.example"), (b"origin", b"https://any.example")]
     assert BrowserRules().refusal({"scheme": "https", "headers": headers}, True) is None

@@ -37,6 +37,10 @@ OTHER_PATHS: Final = {
         f"/v3/buckets/{name.lower()}": f"/ostraka.v1.Buckets/{name}"
         for name in ("Create", "Delete", "List", "ChangeRing", "Get", "Change", "Scan")
     },
+    **{
+        f"/v3/monitoring/{name.lower()}": f"/ostraka.v1.Monitoring/{name}"
+        for name in ("Nodes", "Events", "Samples", "Loads")
+    },
     "/v3/transactions/commit": "/ostraka.v1.Transactions/Commit",
     "/v3/transactions/reserve": "/ostraka.v1.Transactions/Reserve",
     "/v3/transactions/run": "/ostraka.v1.Transactions/Run",

@@ -38,6 +38,7 @@ FILES = (
     "sessions.proto",
     "keyspaces.proto",
     "buckets.proto",
+    "monitoring.proto",
 )
 """The `.proto` files. Each comes after the files that it imports."""
 

@@ -9,21 +9,18 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from ostraka.api import etcd
+from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Health, NodeStatus
 from ostraka.client.blocking import Client
 from ostraka.client.connections.endpoints import UNIX, parse_endpoint
+from ostraka.client.topology import SETTLING_TIME, network_problem, read_health
 from ostraka.errors import OstrakaError, PermissionDenied, TlsError, Unauthenticated
 from ostraka.transport.http2 import PREFACE, frames
 
-MAX_FSYNC_DURATION: Final = 0.025
-"""Maximum duration of a normal fsync, in seconds: a quarter of the default heartbeat interval.
-
-A leader with a slower disk may send its heartbeats too late under load, which causes elections.
-"""
-MAX_LOOP_DELAY: Final = 0.1
-"""Maximum normal delay of the event loop, in seconds: the default heartbeat interval."""
 MAX_CLOCK_SKEW: Final = 2.0
 """Maximum normal difference between the clocks of two machines, in seconds."""
 MAX_SIBLINGS: Final = 10
@@ -36,6 +33,25 @@ MAX_LAG: Final = 5000
 A member that lags further behind may need entries that the leader has already removed from its log. Then it must load a
 snapshot of the whole state.
 """
+MAX_ASKED: Final = 8
+"""Maximum number of nodes that are asked for their metrics at the same time."""
+
+CLUSTER: Final = "cluster"  # The place of a problem that no single endpoint has.
+FOR_NO_LEADER: Final = "start the missing members, and check that the members reach one another at their peer URLs"
+FOR_PARTITION: Final = "check the firewalls, routes and certificates between their peer URLs"
+FOR_SLOW_DISK: Final = "put --data-dir on an SSD that no other program uses; until then, increase --heartbeat-interval"
+FOR_LAG: Final = "reduce the load, or use a faster disk or processor"
+FOR_OVERLOAD: Final = "give it its own processor core, or reduce the load"
+ALARMS: Final = {
+    "NOSPACE": (
+        "the disk of a member is full, so puts are refused",
+        "free disk space: delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files",
+    ),
+    "CORRUPT": (
+        "the data of members differ, so all writes are refused",
+        "remove the member with the wrong data, run `etcdctl alarm disarm`, and add the member again",
+    ),
+}
 
 
 class Finding(NamedTuple):
@@ -44,6 +60,8 @@ class Finding(NamedTuple):
     where: str
     what: str
     do: str
+    is_outage: bool = False  # True: the dashboard shows it as an outage, and not as a warning.
+    is_monitored: bool = False  # True: the dashboard finds such problems sooner, in the reports of the nodes.
 
 
 class Access(NamedTuple):
@@ -143,22 +161,15 @@ def member_findings(each: Examined, timeout: float) -> Iterator[Finding]:
     """Problems of one member, from its status and its metrics."""
     status = each.status
     if not status.leader:
-        do = "start the missing members, and check that the members reach one another at their peer URLs"
-        yield Finding(each.endpoint, "it knows no leader, so it accepts no writes", do)
+        yield Finding(each.endpoint, "it knows no leader, so it accepts no writes", FOR_NO_LEADER, is_monitored=True)
     for error in status.errors:
-        if "NOSPACE" in error:
-            do = "free disk space: delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files"
-            yield Finding(each.endpoint, f"{error.strip()}: the disk of a member is full, so puts are refused", do)
-        if "CORRUPT" in error:
-            do = "remove the member with the wrong data, run `etcdctl alarm disarm`, and add the member again"
-            yield Finding(each.endpoint, f"{error.strip()}: the data of members differ, so all writes are refused", do)
+        for kind, (what, do) in ALARMS.items():
+            if kind in error:
+                yield Finding(each.endpoint, f"{error.strip()}: {what}", do, is_monitored=True)
     lag = status.raftIndex - status.raftAppliedIndex
     if lag > MAX_LAG:
-        yield Finding(
-            each.endpoint,
-            f"it lags behind: {lag} log entries are not applied yet",
-            "reduce the load, or use a faster disk or processor",
-        )
+        what = f"it lags behind: {lag} log entries are not applied yet"
+        yield Finding(each.endpoint, what, FOR_LAG, is_monitored=True)
     try:
         page = fetch(each.endpoint, "/metrics", timeout, each.tls)
     except (OSError, http.client.HTTPException) as error:
@@ -166,15 +177,13 @@ def member_findings(each: Examined, timeout: float) -> Iterator[Finding]:
         return
     sync = quantile(page, "etcd_disk_wal_fsync_duration_seconds", 0.99)
     if sync > MAX_FSYNC_DURATION:
-        do = "put --data-dir on an SSD that no other program uses; until then, increase --heartbeat-interval"
-        yield Finding(each.endpoint, f"slow disk: one sync in a hundred takes over {1000 * sync:.0f} ms", do)
+        what = f"slow disk: one sync in a hundred takes over {1000 * sync:.0f} ms"
+        yield Finding(each.endpoint, what, FOR_SLOW_DISK, is_monitored=True)
     yield from bucket_findings(each.endpoint, page)
     late = quantile(page, "ostraka_loop_lateness_seconds", 0.99)
     if late > MAX_LOOP_DELAY:
-        do = "give it its own processor core, or reduce the load"
-        yield Finding(
-            each.endpoint, f"overload: one time in a hundred, its event loop is over {1000 * late:.0f} ms late", do
-        )
+        what = f"overload: one time in a hundred, its event loop is over {1000 * late:.0f} ms late"
+        yield Finding(each.endpoint, what, FOR_OVERLOAD, is_monitored=True)
     clock = re.search(r"^ostraka_clock_seconds (\S+)$", page, re.MULTILINE)
     difference = 0.0 if clock is None else abs(float(clock[1]) - time.time())
     if difference > MAX_CLOCK_SKEW:
@@ -203,18 +212,18 @@ def cluster_findings(examined: Sequence[Examined], timeout: float) -> Iterator[F
     if len({each.status.header.cluster_id for each in examined}) > 1:
         shown = ", ".join(f"{each.endpoint}: {each.status.header.cluster_id:x}" for each in examined)
         yield Finding(
-            "cluster", f"the endpoints belong to different clusters ({shown})", "give only the endpoints of one cluster"
+            CLUSTER, f"the endpoints belong to different clusters ({shown})", "give only the endpoints of one cluster"
         )
         return
     versions = sorted({software_release(each, timeout) for each in examined})
     if len(versions) > 1:
-        yield Finding("cluster", f"its members run {' and '.join(versions)}", "upgrade the older members")
+        yield Finding(CLUSTER, f"its members run {' and '.join(versions)}", "upgrade the older members")
     members = next((each.members.members for each in examined if each.members is not None), ())
     for each in members if len(members) > 1 else ():
         closed = [url for url in each.peerURLs[:1] if is_closed(url, timeout)]
         if closed and any(answers(url, timeout) for url in each.clientURLs):
             what = f"member {each.name} ({each.ID:x}) runs, but nothing listens at its peer URL {closed[0]}"
-            yield Finding("cluster", what, "correct its --listen-peer-urls, or run `ostraka member update`")
+            yield Finding(CLUSTER, what, "correct its --listen-peer-urls, or run `ostraka member update`")
     voters = [each for each in members if not each.isLearner]
     missing = [each for each in voters if not any(answers(url, timeout) for url in each.clientURLs)]
     if missing:
@@ -224,11 +233,33 @@ def cluster_findings(examined: Sequence[Examined], timeout: float) -> Iterator[F
         what = f"{len(missing)} of {len(voters)} voting members don't answer: {names}"
         if available < needed:
             what += f"; {needed} are needed, so there is no quorum"
-        yield Finding(
-            "cluster",
-            what,
-            "start them with their data directories; if a disk is lost, remove the member, and add a new one",
-        )
+        do = "start them with their data directories; if a disk is lost, remove the member, and add a new one"
+        yield Finding(CLUSTER, what, do, is_monitored=True)
+
+
+def network_findings(list_nodes: Callable[[], list[NodeStatus]], access: Access) -> list[Finding]:
+    """A partition or broken links, if a second look confirms them."""
+    for pause in (0, SETTLING_TIME):
+        time.sleep(pause)
+        try:
+            nodes = list_nodes()
+        except OstrakaError:  # etcd and earlier releases don't report their links.
+            return []
+        unheard = [each for each in nodes if each.health is None and each.url]
+        with ThreadPoolExecutor(MAX_ASKED) as threads:
+            for node, health in zip(unheard, threads.map(partial(ask_for_health, access), unheard), strict=True):
+                node.health = health
+        if not (problem := network_problem(nodes)):
+            return []
+    return [Finding(CLUSTER, problem, FOR_PARTITION)]
+
+
+def ask_for_health(access: Access, node: NodeStatus) -> Health | None:
+    """The health of a node from its port for clients; None if it does not answer there."""
+    with contextlib.suppress(OstrakaError, OSError, http.client.HTTPException, ValueError):
+        tls = access.tls() if parse_endpoint(node.url).tls else None
+        return read_health(node, fetch(node.url, "/metrics", access.timeout, tls))
+    return None
 
 
 def software_release(each: Examined, timeout: float) -> str:

@@ -1,18 +1,18 @@
 """The dashboard as an ASGI application.
 
 The page reads and changes data through the JSON gateway, with the user's token. So it can do only what the user may do.
-The state of all members comes as server-sent events. One task collects it while any page is open.
+The state of all nodes comes as server-sent events. One task collects it while any page is open: from the reports that
+this node gets, and from the metrics of the nodes that it does not hear.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from http.client import HTTPException
-from itertools import count
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -23,31 +23,23 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, results
-from ostraka.client.connections.endpoints import parse_endpoint
+from ostraka.api.monitoring import Health, NodeStatus
+from ostraka.api.services import KEYSPACE
 from ostraka.client.connections.tls import Tls
-from ostraka.client.diagnosis import Access, Finding, diagnose, fetch
-from ostraka.client.results import Status
+from ostraka.client.diagnosis import CLUSTER, MAX_ASKED, Access, Finding, ask_for_health, diagnose
 from ostraka.dashboard.files import headers, make_page
-from ostraka.dashboard.measurements import Measurements, read_status
+from ostraka.dashboard.problems import Problems
 from ostraka.dashboard.tree import LevelRequest, Refused, Tree
-from ostraka.database.commands import MemberInfo
-from ostraka.errors import OstrakaError
 from ostraka.server.connections.gateway import HTTP_OF
+from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
-from ostraka.server.services.cluster.maintenance import Maintenance
-from ostraka.server.services.cluster.service import known_members
 from ostraka.transport.http2.errors import Status as GrpcStatus
 from ostraka.transport.http2.server import Router
 
-INTERVAL: Final = 2.0  # Seconds between two rounds. In each, all members are asked, and an event is sent.
-FIRST_INTERVAL: Final = 0.5  # Seconds between the first three rounds.
-ROUNDS_PER_DIAGNOSIS: Final = 15  # A search for problems reads the metrics of all members.
-FINDINGS_LIFETIME: Final = 60.0  # Seconds for which new pages first show the problems of the last search.
-ROUNDS_PER_MEASURING: Final = 5  # Reading the metrics of all members costs more than asking for their status.
-TIMEOUT: Final = 1.0  # Seconds in which a member must answer.
-FIRST_ANSWERS: Final = 0.05  # Seconds after which the page shows the members that have answered.
+INTERVAL: Final = 2.0  # Seconds between two events.
+DIAGNOSIS_INTERVAL: Final = 30.0  # Seconds between two searches of `diagnose`, which reads the metrics of all members.
+TIMEOUT: Final = 2.0  # Seconds in which a node must answer.
 MAX_REQUEST_BYTES: Final = 64 << 10  # Maximum size of a request for a folder of keys.
 MAX_PAGES: Final = 64  # Maximum number of open pages. Each holds one of the member's HTTP/1.1 connections.
 
@@ -55,10 +47,13 @@ MAX_PAGES: Final = 64  # Maximum number of open pages. Each holds one of the mem
 class Overview(msgspec.Struct):
     """The content of an event."""
 
-    member: str  # The member that serves the page.
-    members: list[dict[str, Any]]
+    member: str  # The node that serves the page.
+    leader: str  # The leader that this node knows.
+    members: list[NodeStatus]  # Also the data nodes.
+    unanswered: list[str]  # The nodes that this one does not hear, and has asked in vain.
+    problems: list[dict[str, Any]]
     has_users: bool  # True if users are enabled.
-    findings: list[dict[str, str]] | None  # None: not known yet, or only for users who have logged in.
+    findings: list[dict[str, Any]] | None  # Further problems. None: they are only for users who have logged in.
 
 
 class Dashboard:
@@ -68,14 +63,14 @@ class Dashboard:
         """`tls` makes the settings for connections to the members' ports for clients, where they use TLS."""
         self._member: Final = member
         self._router: Final = router
-        self._tls: Final = tls
+        self._access: Final = Access(lambda endpoint: (etcd.StatusResponse(), None), tls, TIMEOUT)
+        self._threads: Final = ThreadPoolExecutor(MAX_ASKED, "ostraka-dashboard")
         self._pages: Final[set[asyncio.Queue[bytes]]] = set()
         self._collecting: asyncio.Task[None] | None = None
-        self._clients: Final[dict[str, AsyncClient]] = {}  # By endpoint.
-        self._states: Final[dict[str, dict[str, Any]]] = {}  # The last known state of each member, by its id.
-        self._measurements: Final[defaultdict[str, Measurements]] = defaultdict(Measurements)
-        self._findings: Sequence[Finding] | None = None  # None: not known yet.
-        self._findings_end = 0.0  # The time from which they are too old for a new page.
+        self._asking: Final[set[str]] = set()
+        self._answers: Final[dict[str, Health | None]] = {}  # Of the nodes that this one does not hear.
+        self._findings: Sequence[Finding] = ()
+        self._diagnose_at = 0.0
         self._last = b""
         self.app: Final = Starlette(
             routes=[
@@ -99,7 +94,8 @@ class Dashboard:
         if len(self._pages) >= MAX_PAGES:
             return PlainTextResponse("too many pages are open: close some\n", status_code=503)
         events = (b"data: %b\n\n" % overview async for overview in self._updates())
-        return StreamingResponse(events, media_type="text/event-stream", headers=headers())
+        unbuffered = {**headers(), "x-accel-buffering": "no"}  # Otherwise nginx holds the events back.
+        return StreamingResponse(events, media_type="text/event-stream", headers=unbuffered)
 
     async def _show_findings(self, request: Request) -> Response:
         """The problems for a user who has logged in."""
@@ -116,7 +112,8 @@ class Dashboard:
                 body += part
                 if len(body) > MAX_REQUEST_BYTES:
                     return PlainTextResponse("the request is too large\n", status_code=413)
-        tree = Tree(self._member, self._router, request.headers.get("authorization", ""))
+        token, keyspace = (request.headers.get(name, "") for name in ("authorization", f"grpc-metadata-{KEYSPACE}"))
+        tree = Tree(self._member, self._router, token, keyspace)
         try:
             reply = msgspec.json.encode(await tree.level(msgspec.json.decode(body, type=LevelRequest)))
         except msgspec.DecodeError as error:
@@ -145,6 +142,7 @@ class Dashboard:
     def _stop(self) -> None:
         if self._collecting is not None:
             self._collecting.cancel()
+        self._threads.shutdown(wait=False, cancel_futures=True)
         self._publish(b"")
 
     def _publish(self, event: bytes) -> None:
@@ -154,131 +152,56 @@ class Dashboard:
             queue.put_nowait(event)
 
     async def _collect(self) -> None:
-        """Send events until no page is open."""
-        loop = asyncio.get_running_loop()
-        diagnosis: asyncio.Future[tuple[Any, Sequence[Finding]]] | None = None
-        if loop.time() >= self._findings_end:
-            self._findings = None
-        diagnosed: list[Any] = []  # The symptoms at the last diagnosis. New ones need another diagnosis.
+        """Send events until no page is open. No event waits for another node."""
+        loop, member = asyncio.get_running_loop(), self._member
+        problems = Problems(member.group.byzantine)
+        self._answers.clear()
+        if loop.time() >= self._diagnose_at:
+            self._findings = ()
         try:
-            for each in self._known():
-                if each["id"] == f"{self._member.id:x}":  # A new page need not wait for the other members.
-                    await self._ask(False, **each)
-            self._publish_states()
-            for number in count():  # The first round only asks for the status, so that a new page appears sooner.
-                if diagnosis is not None and diagnosis.done():
-                    (_, self._findings), diagnosis = diagnosis.result(), None
-                    self._findings_end = loop.time() + FINDINGS_LIFETIME
-                symptoms = [
-                    (each, *(state.get(name) for name in ("error", "led", "alarms")))
-                    for each, state in self._states.items()
-                ]
-                if diagnosis is None and number and (number % ROUNDS_PER_DIAGNOSIS == 1 or symptoms != diagnosed):
-                    diagnosed = symptoms
-                    diagnosis = loop.run_in_executor(None, self._diagnose, known_members(self._member) or ())
-                measures = number == 1 or number % ROUNDS_PER_MEASURING == 2  # Rates need two readings.
-                waiting: Iterable[asyncio.Task[None]]
-                waiting = [loop.create_task(self._ask(measures, **each)) for each in self._known()]
-                for limit in (FIRST_ANSWERS, None):
-                    if waiting:
-                        _, waiting = await asyncio.wait(waiting, timeout=limit)
-                    elif limit is None:
-                        break  # All have answered in time, or this member does not know the cluster yet.
-                    self._publish_states()
-                await asyncio.sleep(INTERVAL if number > 1 else FIRST_INTERVAL)
-                if not self._pages:
-                    break
+            while self._pages and not member.is_stopping:
+                nodes, has_users = self._nodes(), member.access.enabled
+                unanswered = [node for node, health in self._answers.items() if health is None]
+                found = [each._asdict() for each in problems.find(nodes, unanswered, loop.time())]
+                findings = None if has_users else self._listed_findings()
+                ids = f"{member.id:x}", f"{member.group.leader:x}"
+                self._last = msgspec.json.encode(Overview(*ids, nodes, unanswered, found, has_users, findings))
+                self._publish(self._last)
+                await asyncio.sleep(INTERVAL)
+                if self._pages and loop.time() >= self._diagnose_at:
+                    self._diagnose_at = loop.time() + DIAGNOSIS_INTERVAL
+                    urls = [each.url for each in nodes if each.is_member and each.url and each.health]
+                    loop.run_in_executor(self._threads, self._diagnose, urls)
         finally:
-            self._collecting = None
-            self._last = b""
-            self._states.clear()
-            clients = list(self._clients.values())
-            self._clients.clear()
-            await asyncio.gather(*(client.close() for client in clients))
+            self._collecting, self._last = None, b""
+            self._publish(b"")
 
-    def _diagnose(self, members: Sequence[MemberInfo]) -> tuple[Any, Sequence[Finding]]:
-        """Search for problems, in another thread. This reads metrics, because status requests may need a login."""
-        members = sorted(members, key=lambda each: each.name)
-        known = etcd.MemberListResponse(
-            members=[
-                etcd.Member(ID=each.id, name=each.name, clientURLs=each.client_urls, isLearner=each.learner)
-                for each in members
-            ]
-        )
-        access = Access(lambda endpoint: (read_status(self._metrics(endpoint)), known), self._tls, TIMEOUT)
-        return diagnose([each.client_urls[0] for each in members if each.client_urls], access)
+    def _nodes(self) -> list[NodeStatus]:
+        """All nodes. Those that this one does not hear have their last answer, and are asked again."""
+        nodes, loop = node_statuses(self._member), asyncio.get_running_loop()
+        for node in nodes:
+            if node.health is not None:
+                self._answers.pop(node.id, None)
+                continue
+            node.health = self._answers.get(node.id)
+            if node.url and node.id not in self._asking:
+                self._asking.add(node.id)
+                asked = loop.run_in_executor(self._threads, ask_for_health, self._access, node)
+                asked.add_done_callback(partial(self._answered, node.id))
+        return nodes
 
-    def _publish_states(self) -> None:
-        leader = {f"{self._member.group.leader:x}": {"role": "leader"}}  # Known even before the leader answers.
-        members = [self._states.get(each["id"]) or each | leader.get(each["id"], {}) for each in self._known()]
-        has_users = self._member.access.enabled
-        found = None if has_users else self._listed_findings()
-        self._last = msgspec.json.encode(Overview(f"{self._member.id:x}", members, has_users, found))
-        self._publish(self._last)
+    def _answered(self, node: str, answer: asyncio.Future[Health | None]) -> None:
+        self._asking.discard(node)
+        self._answers[node] = None if answer.cancelled() or answer.exception() else answer.result()
 
-    def _listed_findings(self) -> list[dict[str, str]] | None:
-        return None if self._findings is None else [each._asdict() for each in self._findings]
+    def _diagnose(self, urls: Sequence[str]) -> None:
+        """Search the members' metrics for further problems, in another thread. Their status may need a login."""
+        examined, findings = diagnose(urls, self._access)
+        places = {CLUSTER, *(each.endpoint for each in examined)}  # `Problems` reports those that don't answer.
+        self._findings = [each for each in findings if each.where in places and not each.is_monitored]
 
-    def _known(self) -> list[dict[str, Any]]:
-        return [
-            {"id": f"{each.id:x}", "name": each.name, "url": next(iter(each.client_urls), "")}
-            for each in sorted(known_members(self._member) or (), key=lambda each: each.name)
-        ]
-
-    async def _ask(self, measures: bool, id: str, name: str, url: str) -> None:  # noqa: A002
-        """Update the state of a member. `measures`: also read its metrics."""
-        about: dict[str, Any] = {"id": id, "name": name, "url": url}
-        state: dict[str, Any]
-        measured = self._measurements[id]
-        try:
-            if id == f"{self._member.id:x}":
-                state = self._own_state()
-            elif not url:
-                state = {"error": "never started"}
-            elif self._member.access.enabled:  # The status needs a login.
-                await self._measure(measured, url)
-                state, measures = measured.state, False
-            else:
-                state = await self._status(url)
-            if measures and url:
-                self._states[id] = {**about, **state, **measured.work}
-                with suppress(OSError, HTTPException):  # The member has just answered, so it is not down.
-                    await self._measure(measured, url)
-            self._states[id] = {**about, **state, **measured.work}
-        except (OstrakaError, OSError, HTTPException, UnicodeError) as error:  # UnicodeError: an invalid host name.
-            self._states[id] = {**about, "error": str(error) or "no answer"}
-
-    async def _status(self, url: str) -> dict[str, Any]:
-        if url not in self._clients:
-            verify = self._tls() if parse_endpoint(url).tls else True
-            self._clients[url] = AsyncClient([url], timeout=TIMEOUT, verify=verify)
-        return _state(await self._clients[url].status())
-
-    def _own_state(self) -> dict[str, Any]:
-        reply = Maintenance(self._member).status()
-        if isinstance(reply, tuple):
-            return {"error": reply[1]}
-        return _state(results.status(etcd.StatusResponse.FromString(reply)))
-
-    async def _measure(self, measured: Measurements, url: str) -> None:
-        loop = asyncio.get_running_loop()
-        measured.read(await loop.run_in_executor(None, self._metrics, url), loop.time())
-
-    def _metrics(self, url: str) -> str:
-        """The metrics of a member. Other threads call this."""
-        return fetch(url, "/metrics", TIMEOUT, self._tls() if parse_endpoint(url).tls else None)
-
-
-def _state(status: Status) -> dict[str, Any]:
-    return {
-        "role": "leader" if status.leads else "learner" if status.learner else "follower",
-        "led": status.leader != 0,
-        "term": status.term,
-        "applied": status.applied_index,
-        "revision": status.revision,
-        "size": status.size,
-        "alarms": status.errors,
-    }
+    def _listed_findings(self) -> list[dict[str, Any]]:
+        return [each._asdict() for each in self._findings]
 
 
 def make_dashboard(member: Member, config: ServerConfig, router: Router) -> ASGIApp:

@@ -15,8 +15,8 @@ from typing import Final
 from ostraka.pages import base_style
 
 SCRIPTS: Final = (
-    *("gateway.js", "elements.js", "values.js", "problems.js"),
-    *("cluster.js", "demo.js", "keys.js", "others.js", "app.js"),
+    *("gateway.js", "elements.js", "values.js", "monitoring.js", "problems.js", "picture.js", "charts.js"),
+    *("cluster.js", "demo.js", "keys.js", "keyspaces.js", "buckets.js", "leases.js", "recipes.js", "app.js"),
 )
 """The scripts of the page, in the order in which it contains them."""
 

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from ostraka.api import etcd
+from ostraka.api.services import KEYSPACE
 from ostraka.client.operations import LAST_KEY, prefix_end
 from ostraka.server.connections.gateway import InMemoryConnection
 from ostraka.server.process.loop_clock import now
@@ -48,10 +49,11 @@ class Refused(Exception):
 class Tree:
     """The tree of keys, which one user reads through the services of this member."""
 
-    def __init__(self, member: Member, router: Router, token: str) -> None:
-        """`token`: as in the header `authorization`; "": none."""
+    def __init__(self, member: Member, router: Router, token: str, keyspace: str = "") -> None:
+        """`token`: as in the header `authorization`; "": none. `keyspace`: "" is the default one."""
         self._member: Final = member
         self._token: Final = token
+        self._keyspace: Final = keyspace
         self._connection: Final = InMemoryConnection(router, now, member.max_message_bytes)
         self._is_current = False  # True after the first read. Later reads need not ask the leader.
 
@@ -86,20 +88,22 @@ class Tree:
         """The parts of a range that the user may read. The service refuses to read for an unknown user."""
         access = self._member.access
         caller = access.tokens.caller(self._token, access.state) if access.enabled else None
-        return [(key, range_end)] if caller is None else access.state.readable_parts(caller, key, range_end)
+        if caller is None:
+            return [(key, range_end)]
+        return access.state.readable_parts(caller, key, range_end, self._keyspace)
 
     async def _read(self, key: bytes, range_end: bytes, limit: int) -> list[bytes]:
         """The first keys of a range. Without a leader, this member answers with its own keys. Raises Refused."""
         answered: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         may_be_old = self._is_current or not self._member.group.leader
         request = etcd.RangeRequest(key=key, range_end=range_end, limit=limit, keys_only=True, serializable=may_be_old)
-        metadata = [("ostraka-uncounted", "1"), *([("token", self._token)] if self._token else [])]
+        metadata = {"ostraka-uncounted": "1", "token": self._token, KEYSPACE: self._keyspace}
         self._connection.client.unary(
             "/etcdserverpb.KV/Range",
             request.SerializeToString(),
             lambda outcome: None if answered.done() else answered.set_result(outcome),
             now(),
-            metadata=metadata,
+            metadata=[(name, value) for name, value in metadata.items() if value],
         )
         outcome = await answered
         if outcome.status:

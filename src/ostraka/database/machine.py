@@ -696,12 +696,16 @@ class Database:
         refused = self._auth.execute(command)
         if type(command) in (AuthEnable, AuthDisable):
             self._choose_handlers()
-        return refused or AuthDone(self._state.revision)
+        return refused or self._auth_changed(command)
+
+    def _auth_changed(self, command: AuthCommand) -> Reply:
+        self._notices.append(command)
+        return AuthDone(self._state.revision)
 
     def _change_permissions_in_keyspace(self, command: InKeyspace) -> Reply:
         if not keyspaces.exists(self._table, command.keyspace):
             return keyspaces.unknown(command.keyspace)
-        return self._auth.execute_in(command.keyspace, command.command) or AuthDone(self._state.revision)
+        return self._auth.execute_in(command.keyspace, command.command) or self._auth_changed(command.command)
 
     def _create_token(self, command: TokenCreate) -> Reply:
         refused = self._auth.create_token(command, self._index, self._now)

@@ -17,6 +17,7 @@ import msgspec
 
 from ostraka.cli.__main__ import main
 from ostraka.consensus.engines import ENGINES
+from ostraka.harness.slow_disk import delay_on_request
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from ostraka.simulation.judges.log_recorder import LogRecorder
 
 RECORDED: Final = (sys.executable, "-P", "-m", "ostraka.harness.recorded_member", "serve")
-"""The command that starts such a server, without its flags."""
+"""The command that starts such a server, without its flags. Its disk can be slowed down: see `slow_disk`."""
 INTERVAL: Final[Duration] = 5 * MILLISECOND
 """Time between two checks of the log. The log is also compared whenever the member executes an entry."""
 WAITING_INTERVAL: Final[Duration] = 20 * MILLISECOND  # Time between two checks if a recording has begun.
@@ -118,5 +119,6 @@ def record_on_request() -> None:
 
 
 if __name__ == "__main__":
+    delay_on_request(Path(sys.argv[sys.argv.index("--data-dir") + 1]))
     record_on_request()
     sys.exit(main())

@@ -92,6 +92,7 @@ class Group(Driver):
         self.observers: list[Observer] = []  # Called after each entry.
         self.notice_observers: list[Observer] = []  # Called after entries that have notices or change the members.
         self.on_installed: list[Callable[[], None]] = []  # Called after a snapshot has replaced the state.
+        self.on_role_changed: list[Callable[[], None]] = []  # Called after a change of role, epoch or leader.
         self.on_members_changed: Final = on_members_changed
         self.change_checks: Final[list[Callable[[Members], str]]] = []  # Each returns a reason against these, or "".
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
@@ -549,6 +550,8 @@ class Group(Driver):
             self._host.metrics.leader_changes += 1
         moved = leader != self.leader
         self.role, self.epoch, self.leader = effect.role, effect.epoch, leader
+        for changed in self.on_role_changed:
+            changed()
         if moved:
             self.on_members_changed()
 

@@ -107,7 +107,7 @@ class Links:
             if isinstance(said, (wire.Calls, wire.Answers)):
                 self.calls.received(sender, said)
                 return
-            probation = self.directory.probation
+            probation = None if isinstance(said, wire.Report) else self.directory.probation  # It affects no vote.
             if probation is not None and not self._ends_probation(probation, sender, said):
                 return
             driver = self._host.drivers.get(said.group)
@@ -127,7 +127,7 @@ class Links:
                 and (group := self._groups.get(said.group)) is not None
             ):
                 group.snapshots.received(sender, said, group.meta)
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, UnicodeDecodeError):
             self._host.metrics.frames_undecodable += 1
         except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
             self._host.fail(failure)

@@ -151,12 +151,13 @@ class Coordinator:
         """The newest snapshot. It includes all transactions whose clients had an answer before this call."""
         return reads.fresh_snapshot(self.ledger)
 
-    def read(self, query: Range, at: Timestamp = 0) -> Work[RangeDone | Failure]:
+    def read(self, query: Range, at: Timestamp = 0, counts: bool = True) -> Work[RangeDone | Failure]:
         """Answer a range query. `at`: read at this timestamp; 0: at `query.revision`, or the newest versions.
 
-        With `at`, the read needs no other member, unless this node lags behind.
+        With `at`, the read needs no other member, unless this node lags behind. Without `counts`, it ends at the
+        limit, and its count may be too low.
         """
-        return self._memory.run(partial(reads.read, self.ledger, query, at))
+        return self._memory.run(partial(reads.read, self.ledger, query, at, counts=counts))
 
     def complete_snapshot(self) -> Work[Snapshot]:
         """A fresh snapshot, as soon as this node's replicas have all of its versions. A backup needs this."""

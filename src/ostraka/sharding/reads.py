@@ -82,7 +82,7 @@ def snapshot_since(ledger: GroupId, at: Timestamp) -> Work[Snapshot]:
     return snapshot
 
 
-def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[RangeDone | Failure]:
+def read(ledger: GroupId, query: Range, at: Timestamp, share: Share, counts: bool = True) -> Work[RangeDone | Failure]:
     """Answer a range query: see `Coordinator.read`."""
     if refused := range_error(query):
         return refused
@@ -93,11 +93,17 @@ def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[Ran
         at = query.revision if query.revision > 0 else snapshot.timestamp
     if at > snapshot.timestamp:
         return error_messages.FUTURE_REVISION
-    return (yield from read_snapshot(ledger, snapshot, query, at, share))
+    return (yield from read_snapshot(ledger, snapshot, query, at, share, counts=counts))
 
 
 def read_snapshot(
-    ledger: GroupId, snapshot: Snapshot, query: Range, at: Timestamp, share: Share, max_bytes: int = 1 << 62
+    ledger: GroupId,
+    snapshot: Snapshot,
+    query: Range,
+    at: Timestamp,
+    share: Share,
+    max_bytes: int = 1 << 62,
+    counts: bool = True,
 ) -> Work[RangeDone | Failure]:
     """Read a range at a timestamp that is not later than the snapshot's.
 
@@ -111,7 +117,7 @@ def read_snapshot(
     pairs: list[KeyValue] = []
     count, pause = 0, MOVE_PAUSE
     pieces = pieces_of(snapshot.ranges, wanted, at)
-    while pieces:
+    while pieces and (counts or not limited or len(pairs) <= query.limit):
         group, keys = pieces.pop(0)
         piece = query
         if keys != wanted:

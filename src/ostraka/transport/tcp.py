@@ -148,6 +148,10 @@ class TcpNetwork:
         else:
             self.traffic[to].send_failures += 1
 
+    def reporting_peers(self) -> set[NodeId]:
+        """The connected nodes that know `wire.Report`. It came with the same release as `Hello.redials`."""
+        return {link.peer for link in self._links.values() if link.channel == Channel.CONSENSUS and link.peer_redials}
+
     def round_trip_times(self) -> dict[NodeId, float]:
         """The round-trip time to each connected member in seconds, if the system can measure it."""
         links = [link for (_, channel), link in sorted(self._links.items()) if channel == Channel.CONSENSUS]

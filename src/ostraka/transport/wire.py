@@ -136,6 +136,13 @@ class DiskChecked(Frame, frozen=True, gc=False, tag=7):
     refusal: str  # Names the other disk that is registered; "" if there is none.
 
 
+class Report(Frame, frozen=True, gc=False, tag=9):
+    """A sign of life, with the sender's news for operators: see `server.monitoring.peers`."""
+
+    group: GroupId  # The default group.
+    content: bytes
+
+
 class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
     """The longest log that the receiver has shown to the sender, with the fields of `ConsensusMessage`.
 
@@ -213,6 +220,7 @@ AnyFrame = (
     | DiskChecked
     | AskCatalog
     | CatalogRows
+    | Report
     | Witnessed
 )
 

@@ -73,7 +73,7 @@ def main(arguments: Sequence[str]) -> int:
     live = sys.stdout.isatty() and not console.is_dumb_terminal
     try:
         with Interruption() as interruption, _directory(options.data_dir) as directory:
-            command = SERVE if options.record is None else RECORDED
+            command = SERVE if options.record is None and not live else RECORDED
             cluster = Proxied(directory, options.nodes, options.consensus, (), command, interruption.sleep)
             code = _demonstrate(cluster, console, live, options.record)
         kept = f" The data are in {options.data_dir}." if options.data_dir else " Nothing is left behind."
@@ -137,7 +137,7 @@ def _demonstrate(cluster: Proxied, console: Console, live: bool, record: str | N
         with cluster, demo, DemoDashboard(demo.faults) if live else contextlib.nullcontext() as dashboard:
             demo.start()
             if dashboard is not None:
-                demo.say(f"Open the dashboard, where you can kill, pause and disconnect members: {dashboard.url}")
+                demo.say(f"Open the dashboard, where you can inject faults: {dashboard.url}")
             with demo.live_table() if live else contextlib.nullcontext():
                 demo.run()
                 if live:

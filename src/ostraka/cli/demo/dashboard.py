@@ -1,4 +1,4 @@
-"""The dashboard of `ostraka demo`: the members' dashboard, with buttons that kill, pause and disconnect members.
+"""The dashboard of `ostraka demo`: the members' dashboard, with buttons that inject faults.
 
 The demo's own process serves it on the loopback interface. So the members offer no such calls, and the page works while
 members are down. A running member answers the page's other calls, and sends its events. Only pages of this server may
@@ -16,27 +16,32 @@ from typing import Any, Final
 
 import msgspec
 
+from ostraka.api.services import KEYSPACE
+from ostraka.cli.demo.orders import Orders
 from ostraka.dashboard.files import headers, make_page
 from ostraka.harness.cluster import HOST, MemberProcess
 from ostraka.harness.proxies import Proxied
+from ostraka.harness.slow_disk import delay_file
 
 TIMEOUT: Final = 5.0  # Seconds in which a member must answer or send an event, and the demo must carry out a fault.
 MAX_BODY: Final = 1 << 21  # Bytes of a call.
-PASSED_HEADERS: Final = ("content-type", "authorization")
+PASSED_HEADERS: Final = ("content-type", "authorization", f"grpc-metadata-{KEYSPACE}")
+SYNC_DELAY: Final = 0.08  # Seconds by which a slow disk delays each sync.
 MARK: Final = b'<meta name="demo">'  # The page shows the buttons if its head has this element.
 
 
 class Fault(msgspec.Struct):
     """The fault that a button requests."""
 
-    do: str  # A name in `Faults.KINDS`.
-    member: str
+    do: str  # A name in `Faults.KINDS` or `Faults.OF_LOAD`.
+    member: str = ""  # Empty for the faults of the load.
 
 
 class Faults:
     """The faults that the user has chosen. The demo's main thread carries them out, by `run`."""
 
-    KINDS: Final = ("kill", "restart", "pause", "continue", "cut", "heal")
+    KINDS: Final = ("kill", "restart", "pause", "continue", "cut", "heal", "slow", "fast")
+    OF_LOAD: Final = ("heat", "cool")
 
     def __init__(self, cluster: Proxied) -> None:
         self.cluster: Final = cluster
@@ -44,6 +49,15 @@ class Faults:
         self.killed: Final[set[str]] = set()
         self.cut: Final[set[str]] = set()  # These members can reach one another, but none of the others.
         self._wanted: Final[queue.Queue[tuple[Fault, threading.Event]]] = queue.Queue(16)
+        self.orders: Orders | None = None  # None: there is no sharded keyspace.
+        for node in cluster.nodes:
+            delay_file(node.data).unlink(missing_ok=True)  # An earlier demo may have left it.
+
+    def knows(self, fault: Fault) -> bool:
+        """True if this demo has such a fault."""
+        if fault.do in self.OF_LOAD:
+            return self.orders is not None
+        return fault.do in self.KINDS and fault.member in [node.name for node in self.cluster.nodes]
 
     def ask(self, fault: Fault) -> bool:
         """Wait until the fault is carried out. False: the demo is not ready for it, and will not carry it out later."""
@@ -65,8 +79,11 @@ class Faults:
             return ""
         if done.is_set():  # `ask` has given up.
             return ""
-        node = next(node for node in self.cluster.nodes if node.name == fault.member)
-        text = self._carry_out(fault.do, node)
+        if self.orders is not None and fault.do in self.OF_LOAD:
+            self.orders.is_hot = fault.do == "heat"
+            text = "Most reads go to one range." if self.orders.is_hot else "All ranges get the same load."
+        else:
+            text = self._carry_out(fault.do, next(node for node in self.cluster.nodes if node.name == fault.member))
         done.set()
         return text
 
@@ -88,6 +105,12 @@ class Faults:
             case "continue":
                 node.signal(signal.SIGCONT)
                 return f"{name} continues."
+            case "slow":
+                delay_file(node.data).write_text(str(SYNC_DELAY))
+                return f"The disk of {name} is slow."
+            case "fast":
+                delay_file(node.data).unlink(missing_ok=True)
+                return f"The disk of {name} is fast again."
         if kind == "cut":
             self.cut.add(name)
         else:
@@ -106,10 +129,11 @@ class Faults:
                 "killed": node.pid is None,
                 "paused": node.is_paused,
                 "cut": node.name in self.cut,
+                "slow": delay_file(node.data).exists(),
             }
             for node in self.cluster.nodes
         ]
-        return {"enabled": self.enabled, "members": members}
+        return {"enabled": self.enabled, "members": members, "hot": None if self.orders is None else self.orders.is_hot}
 
     def reachable(self) -> list[MemberProcess]:
         """The running members, those with most others first."""
@@ -184,7 +208,7 @@ class _Handler(BaseHTTPRequestHandler):
             fault = msgspec.json.decode(body, type=Fault)
         except msgspec.DecodeError as error:
             return self._answer(400, f"{error}\n".encode())
-        if fault.do not in Faults.KINDS or fault.member not in [node.name for node in faults.cluster.nodes]:
+        if not faults.knows(fault):
             return self._answer(400, b"there is no such fault or member; nothing was done\n")
         if not faults.enabled or not faults.ask(fault):
             return self._answer(

@@ -21,6 +21,8 @@ from rich.text import Text
 from ostraka.cli.demo.dashboard import Faults
 from ostraka.cli.demo.load import REQUEST_TIMEOUT, Load
 from ostraka.cli.demo.observers import Observers, Sample
+from ostraka.cli.demo.orders import Orders
+from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.harness.cluster import ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
@@ -181,6 +183,9 @@ class FailoverDemo:
         Restart each node that ends, except those that the user has killed on the dashboard.
         """
         self.load.pause = LATER_REQUEST_PAUSE
+        if not ENGINES[self.cluster.consensus].signs:  # PBFT has no sharded keyspaces.
+            self.faults.orders = Orders(self.cluster.endpoints, self.load.stopping)
+            self.faults.orders.start()
         self.faults.enabled = True
         self.say("Now kill any process in the table with kill -9: it will be restarted. Ctrl-C ends the demo.")
         while True:

@@ -61,6 +61,7 @@ READS: Final = frozenset(
         "/etcdserverpb.KV/Range",
         "/etcdserverpb.Cluster/MemberList",
         "/etcdserverpb.Maintenance/Status",
+        *(f"/ostraka.v1.Monitoring/{name}" for name in ("Nodes", "Events", "Samples", "Loads")),
         "/etcdserverpb.Maintenance/Hash",
         "/etcdserverpb.Maintenance/HashKV",
         "/etcdserverpb.Lease/LeaseTimeToLive",

@@ -1,35 +1,45 @@
 // The dashboard: a view for each URL. A view is drawn again when its data has changed.
 
-const VIEWS = { "": cluster, keys, key, difference: compared, locks, leases, keyspaces, buckets };
-const OF_KEYS = ["keys", "key", "difference", "locks"]; // Views that change only if keys change.
+const VIEWS = { "": cluster, events: eventsView, keys, key, difference: compared, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
+const TABS = { key: "keys", difference: "keys", bucket: "buckets" }; // The tabs of the views that have none of their own.
+const MONITORED = ["", "events", "keyspaces"]; // Views with data of the Monitoring service.
+const OF_KEYS = ["keys", "key", "difference", "locks", "queues", "registries"]; // Views that change only if keys change.
 const view = document.getElementById("view");
 const dialog = document.getElementById("login");
 const account = document.getElementById("account");
 
 let first = document.getElementById("overview").textContent; // The first event usually repeats it.
 let overview = JSON.parse(first); // The state of the cluster; null: unknown.
-const newest = () => Math.max(0, ...(overview?.members ?? []).map((each) => each.revision ?? 0)); // The revision of the keys.
+const newest = () => Math.max(0, ...(overview?.members ?? []).map((each) => each.health?.revision ?? 0)); // The revision of the keys.
 let drawnRevision = newest();
 let drawing = 0;
+let isLost = false; // True while the member of this page does not answer.
 let idleAt = 0; // The time from which changed data is drawn again: this takes at most a hundredth of the time.
+const RETRY_DELAY = 2000; // Milliseconds.
 const MAX_IDLE = 30_000; // Milliseconds.
 const MAX_SILENCE = 10_000; // Milliseconds without an event, after which the member counts as lost.
+
+// The parts of the present URL, `#/name@space/place`.
+function route() {
+  const [first, ...rest] = location.hash.replace(/^#\//, "").split("/");
+  const [name, space = ""] = first.split(/@|%40/);
+  return { name: Object.hasOwn(VIEWS, name) ? name : "", space, place: rest.join("/") };
+}
 
 // Draw the view of the present URL. `again`: only the data has changed.
 async function draw(again = false) {
   const number = ++drawing;
   const began = performance.now();
   idleAt = Infinity;
-  const [name, ...rest] = location.hash.replace(/^#\//, "").split("/");
-  const make = VIEWS[name] ?? VIEWS[""];
+  const { name, space, place } = route();
   for (const link of document.querySelectorAll("nav a")) {
     const own = link.hash.replace(/^#\//, "").split("/")[0];
-    if (own === name || (own === "keys" && ["key", "difference"].includes(name))) link.setAttribute("aria-current", "page");
+    if (own === (TABS[name] ?? name)) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
   let content;
   try {
-    content = await make(decodeURIComponent(rest.join("/")), overview, again);
+    content = (await VIEWS[name](decodeURIComponent(place), overview, again, decodeURIComponent(space))).filter(Boolean);
   } catch (error) {
     askIfNeeded(error);
     content = [element("p", { class: "bad" }, error.message)];
@@ -41,13 +51,17 @@ async function draw(again = false) {
   const controls = () => [...view.querySelectorAll("a, button, input, select, textarea, summary")];
   const open = again ? [...view.querySelectorAll("details")].map((each) => each.open) : [];
   const focused = again ? controls().indexOf(document.activeElement) : -1;
-  const next = view.cloneNode();
-  next.append(...content);
-  if (again && next.isEqualNode(view)) return; // Replacing it would cost time, and clear the selection of text.
-  view.replaceChildren(...next.childNodes);
+  const old = [...view.children];
+  if (!again || old.length !== content.length) view.replaceChildren(...content);
+  else old.forEach((each, place) => each.isEqualNode(content[place]) || each.replaceWith(content[place])); // This keeps selected text.
   open.forEach((isOpen, place) => view.querySelectorAll("details")[place]?.toggleAttribute("open", isOpen));
-  if (focused >= 0) controls()[focused]?.focus();
+  if (focused >= 0) controls()[focused]?.focus({ preventScroll: true });
   else if (!again && location.hash) view.focus({ preventScroll: true });
+}
+
+function showMonitored() {
+  if (overview) showProblems(overview, isLost);
+  if (MONITORED.includes(route().name)) draw(true);
 }
 
 function askIfNeeded(error) {
@@ -89,7 +103,7 @@ async function show(state) {
   }
   account.hidden = !state.has_users;
   overview = state;
-  showProblems(overview);
+  showProblems(overview, isLost);
 }
 
 // A browser has only six connections to a member, so hidden pages close theirs.
@@ -106,7 +120,10 @@ function listen() {
 }
 
 function lose() {
-  if (overview) showProblems(overview, true);
+  isLost = true;
+  if (overview) showProblems(overview, isLost);
+  clearTimeout(silence);
+  silence = setTimeout(listen, RETRY_DELAY); // After an error page of a proxy, the browser would not try again.
 }
 
 async function update({ data }) {
@@ -114,10 +131,12 @@ async function update({ data }) {
   silence = setTimeout(lose, MAX_SILENCE);
   const isShown = data === first;
   first = "";
+  isLost = false;
   if (isShown) return;
   await show(JSON.parse(data));
-  const name = location.hash.split("/")[1] ?? "";
-  if (name !== "" && ((OF_KEYS.includes(name) && newest() === drawnRevision) || performance.now() < idleAt)) return;
+  const { name, space } = route();
+  const isUnchanged = OF_KEYS.includes(name) && !space && newest() === drawnRevision;
+  if (name !== "" && (isUnchanged || performance.now() < idleAt)) return;
   drawnRevision = newest();
   draw(true);
 }
@@ -126,7 +145,7 @@ document.addEventListener("visibilitychange", listen);
 addEventListener("pageshow", listen);
 addEventListener("pagehide", () => events?.close());
 addEventListener("hashchange", () => {
-  if (overview) showProblems(overview);
+  if (overview) showProblems(overview, isLost);
   draw();
 });
 if (overview) show(overview);

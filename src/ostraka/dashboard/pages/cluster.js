@@ -1,25 +1,36 @@
-// The members of the cluster.
+// The view of the cluster: its picture, its nodes, their charts, and the last events.
+
+const MAX_RECENT_EVENTS = 8;
+
+function nodeTable(now) {
+  const note = (...text) => element("div", { class: "faint" }, ...text);
+  const measured = (field, format, problem) => ({ health }) =>
+    health?.sample?.[field] != null && element("span", { class: health[problem] && "troubled" }, format(health.sample[field]));
+  const state = ([text, kind]) => element("span", { class: `state ${kind}` }, text);
+  return table([
+    ["Node", (each) => [element("span", { class: `dot ${colourOf(each.name)}` }, name(each)),
+      element("span", { class: "faint" }, each.zone && ` · ${each.zone}`, each.id === now.member && " · this page"), note(each.url)]],
+    ["State", (each) => [state(stateOf(each, now)), each.health?.replicas > 0 && note(`leads ${each.health.leaderships} of ${counted(each.health.replicas, "group")}`)]],
+    ["Requests", measured("requests", rate), true],
+    ["Disk sync", measured("sync", duration, "has_slow_disk"), true],
+    ["Data", measured("size", bytes), true],
+    ["Watches", (each) => each.health?.watches, true],
+  ], now.members, "This member doesn't know the cluster yet.", "cards");
+}
 
 async function cluster(_, now) {
   const buttons = await faults();
-  if (!now) return [element("p", { class: "faint" }, "Asking all members…"), buttons].filter(Boolean);
-  const newest = Math.max(0, ...now.members.map((each) => each.applied ?? 0));
-  const leader = now.members.find((each) => each.role === "leader");
-  const { delay } = writes(now.members);
-  const note = (...text) => element("div", { class: "faint" }, ...text);
+  if (!now) return [element("p", { class: "faint" }, "Asking all members…"), buttons];
+  const leader = leaderOf(now);
+  const members = now.members.filter((each) => each.is_member).length;
+  const size = counted(members, "member") + (members < now.members.length ? ` and ${counted(now.members.length - members, "data node")}` : "");
+  const known = monitored("events");
   return [
-    element("h2", {}, leader ? `${name(leader)} leads ${now.members.length} members` : "There is no leader"),
-    delay && element("p", { class: "faint" }, delay),
-    table([
-      ["Member", (each) => [each.name || "unnamed", each.id === now.member && element("span", { class: "faint" }, " (answers this page)"), note(each.url)]],
-      ["State", (each) => each.error ? element("span", { class: "bad", title: each.error }, /started/.test(each.error) ? each.error : "no answer") : each.role ?? "asked"],
-      ["Log position", (each) => each.applied == null ? "" : [each.applied, note(newest - each.applied, " behind")], true],
-      ["Requests", (each) => each.requests == null || each.error ? "" : `${each.requests.toFixed(1)} /s`, true],
-      ["Sync of the log", (each) => each.sync == null || each.error ? "" : element("span", { class: isSlow(each) && "bad" }, milliseconds(each.sync)), true],
-      ["Disk", (each) => each.size == null ? "" : bytes(each.size), true],
-      ["Watches", (each) => each.error ? "" : each.watches, true],
-    ], now.members, "This member doesn't know the cluster yet.", "cards"),
-    element("p", { class: "faint" }, `Revision ${Math.max(0, ...now.members.map((each) => each.revision ?? 0))}`),
+    heading(leader ? `${name(leader)} leads ${size}` : size, leader?.health && `term ${leader.health.term} · `, `revision ${newest()}`),
+    element("div", { class: "nodes" }, picture(now), nodeTable(now)),
     buttons,
-  ].filter(Boolean);
+    ...charts(),
+    heading("Recent events", link("All events", "events")),
+    known.data ? timeLine(known.data, MAX_RECENT_EVENTS) : missing(known),
+  ];
 }

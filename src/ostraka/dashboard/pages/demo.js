@@ -1,4 +1,4 @@
-// Buttons that kill, pause and disconnect members. Only `ostraka demo` serves the calls behind them.
+// Buttons that inject faults. Only `ostraka demo` serves the calls behind them.
 
 const isDemo = document.querySelector("meta[name=demo]") !== null;
 
@@ -12,18 +12,20 @@ async function inject(event, member, action) {
 // A row for each member; null if this is no demo.
 async function faults() {
   if (!isDemo) return null;
-  const { enabled, members } = await (await fetch("demo")).json();
+  const { enabled, members, hot } = await (await fetch("demo")).json();
   const button = (member, action, text) =>
-    element("button", { disabled: !enabled, "aria-label": `${text} ${member}`, onclick: (event) => inject(event, member, action) }, text);
+    element("button", { disabled: !enabled, "aria-label": `${text} ${member}`.trim(), onclick: (event) => inject(event, member, action) }, text);
   return element("section", { class: "faults" },
     element("strong", {}, "Inject faults"),
     element("p", { class: "faint" }, enabled
       ? "Writes continue while a majority of the members is running and connected. Disconnected members can still reach one another."
       : "The demo first kills the leader to show a failover. You can use the buttons after that."),
-    members.map(({ name, killed, paused, cut }) => element("div", {},
-      element("span", {}, name, " ", element("span", { class: "bad" }, [killed && "killed", paused && "paused", cut && "disconnected"].filter(Boolean).join(", "))),
+    members.map(({ name, killed, paused, cut, slow }) => element("div", {},
+      element("span", {}, name, " ", element("span", { class: "bad" }, [killed && "killed", paused && "paused", cut && "disconnected", slow && "slow disk"].filter(Boolean).join(", "))),
       killed ? button(name, "restart", "Restart") : button(name, "kill", "Kill"),
       killed ? null : paused ? button(name, "continue", "Continue") : button(name, "pause", "Pause"),
-      cut ? button(name, "heal", "Reconnect") : button(name, "cut", "Disconnect"))),
+      cut ? button(name, "heal", "Reconnect") : button(name, "cut", "Disconnect"),
+      slow ? button(name, "fast", "Fast disk") : button(name, "slow", "Slow disk"))),
+    hot !== null && element("div", {}, element("span", {}, "Keyspace orders"), hot ? button("", "cool", "Even load") : button("", "heat", "Hot range")),
     element("p", { class: "bad", role: "alert" }));
 }

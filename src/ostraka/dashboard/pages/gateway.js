@@ -19,14 +19,22 @@ class Refused extends Error {
 
 // Call a method, such as "kv/range". Throws Refused with the server's reason. All URLs are relative, because a proxy may
 // add a prefix to their paths.
-const call = (method, body = {}) => post(`../v3/${method}`, body);
+const call = (method, body = {}, keyspace = "") => post(`../v3/${method}`, body, keyspace);
+
+// A handler of errors that gives this result if the user lacks a permission.
+const ifForbidden = (result) => (error) => (error.isForbidden ? result : Promise.reject(error));
 
 // Send a request with the user's token. Throws Refused with the server's reason.
-async function post(url, body) {
+async function post(url, body, keyspace = "") {
   const token = sessionStorage.getItem(TOKEN);
   const answer = await fetch(url, {
     method: "POST",
-    headers: { "content-type": "application/json", ...(token && { authorization: token }) },
+    headers: {
+      "content-type": "application/json",
+      "x-ostraka-page": "1", // Behind a proxy, this proves that no other site sends the request.
+      ...(token && { authorization: token }),
+      ...(keyspace && { "grpc-metadata-ostraka-keyspace": keyspace }),
+    },
     body: JSON.stringify(body),
   });
   const found = await answer.json().catch(() => ({ message: `the member answered ${answer.status}` }));
@@ -47,6 +55,7 @@ const isLoggedIn = () => sessionStorage.getItem(TOKEN) !== null;
 function logout() {
   sessionStorage.removeItem(TOKEN);
   permissions.clear();
+  monitoring.clear();
 }
 
 async function login(name, password) {
@@ -55,20 +64,21 @@ async function login(name, password) {
   sessionStorage.setItem(TOKEN, token);
 }
 
-const permissions = new Map(); // By key, for the present user.
+const permissions = new Map(); // By keyspace and key, for the present user.
 
 // False if the user may not change this key. The member checks the permissions for all of a transaction, but this one
 // never puts: no version is negative.
-async function mayChange(key) {
+async function mayChange(key, keyspace) {
   if (!isLoggedIn()) return true;
-  if (!permissions.has(key)) {
+  const place = `${keyspace}/${key}`;
+  if (!permissions.has(place)) {
     const request = {
       compare: [{ key: toBase64(key), target: "VERSION", result: "LESS", version: "0" }],
       success: [{ request_put: { key: toBase64(key) } }],
     };
-    permissions.set(key, await call("kv/txn", request).then(() => true, (error) => !error.isForbidden));
+    permissions.set(place, await call("kv/txn", request, keyspace).then(() => true, (error) => !error.isForbidden));
   }
-  return permissions.get(key);
+  return permissions.get(place);
 }
 
 // Keys and values are bytes. Here they are strings with a character for each byte, so that they can be compared.

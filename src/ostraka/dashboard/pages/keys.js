@@ -1,69 +1,67 @@
-// Keys as a tree, and one key with its value and history.
+// Keys as a tree, and one key with its value and history. `space` is the name of a sharded keyspace, or empty.
 
 const MAX_COUNTED = 20; // Ranges of a user's permissions whose keys are counted.
 const PAGE_MARK = "→"; // In the URL of a further page, between the prefix and the first entry. No byte is this character.
 const MAX_HISTORY = 50; // Revisions of a key that are listed.
 
 // Read keys. Without a leader, the member answers with its own data, which may be old.
-const range = (key, options) =>
-  call("kv/range", { key: toBase64(key), serializable: !overview?.members.some((each) => each.role === "leader"), ...options });
+function range(key, options, space = "") {
+  const serializable = !overview?.members.some((each) => each.id === overview.member && each.health?.has_leader);
+  return call("kv/range", { key: toBase64(key), serializable, ...options }, space);
+}
 
-function path(name) {
+function path(name, space) {
   const parts = name.match(/\/?[^/]*\/|[^]+/g) ?? [];
-  return element("h2", {}, link("All keys", "keys", ""),
-    parts.map((part, number) => [element("span", { class: "faint" }, " › "), link(shown(part), part.endsWith("/") ? "keys" : "key", parts.slice(0, number + 1).join(""))]));
+  return element("h2", {}, link(space ? `Keys of ${space}` : "All keys", within("keys", space), ""), parts.map((part, number) => [
+    element("span", { class: "faint" }, " › "), link(shown(part), within(part.endsWith("/") ? "keys" : "key", space), parts.slice(0, number + 1).join(""))]));
 }
 
 let number; // The element with the number of keys. It stays when the same folder is drawn again.
 let countAt = 0; // The keys are not counted again before this time, so that counting takes at most 1 % of the time.
 
 // The entries below a prefix that the user may read. The URL has the prefix, and the first entry if it is not the first page.
-async function keys(place, _, again) {
+async function keys(place, _, again, space) {
   if (!again) number = element("p", { class: "faint" }, "…");
   const [prefix, start = ""] = place.split(PAGE_MARK);
-  const { entries, next, ranges } = await post("level", { prefix: toBase64(prefix), start: toBase64(start) });
+  const { entries, next, ranges } = await post("level", { prefix: toBase64(prefix), start: toBase64(start) }, space);
   const rows = entries.map(fromBase64).map((name) => {
     const isFolder = name.length > prefix.length && name.endsWith("/");
-    const row = link("", isFolder ? "keys" : "key", name);
+    const row = link("", within(isFolder ? "keys" : "key", space), name);
     row.append(element("span", {}, shown(name.slice(prefix.length))), element("span", { class: "faint" }, isFolder && "folder"));
     return row;
   });
-  const open = element("form", { class: "row", onsubmit: (event) => {
-    event.preventDefault();
-    location.hash = `#/key/${encodeURIComponent(encode(event.target.elements.name.value))}`;
-  } }, element("input", { name: "name", "aria-label": "Key", placeholder: "Open or create a key", value: shown(prefix) }), element("button", {}, "Open"));
-  if (!again || performance.now() >= countAt) showCount(number, ranges); // The entries don't wait until a million keys are counted.
+  if (!again || performance.now() >= countAt) showCount(number, ranges, space); // The entries don't wait until a million keys are counted.
   return [
-    path(prefix),
+    path(prefix, space),
     number,
-    open,
-    element("div", { class: "scroll tree" }, rows, next && link("More", "keys", prefix + PAGE_MARK + fromBase64(next))),
+    nameField("Open or create a key", (text) => [within("key", space), encode(text)], shown(prefix)),
+    element("div", { class: "scroll tree" }, rows, next && link("More", within("keys", space), prefix + PAGE_MARK + fromBase64(next))),
   ];
 }
 
-async function showCount(place, ranges) {
+async function showCount(place, ranges, space) {
   const began = performance.now();
   countAt = Infinity;
-  place.textContent = await count(ranges).catch((error) => error.message);
+  place.textContent = await count(ranges, space).catch((error) => error.message);
   countAt = performance.now() + 100 * (performance.now() - began);
 }
 
 // The number of keys in these ranges, as a text.
-async function count(ranges) {
+async function count(ranges, space) {
   if (!ranges.length) return "There are no keys that you may read.";
-  const counted = ranges.slice(0, MAX_COUNTED).map(([key, range_end]) => range(fromBase64(key), { range_end, count_only: true }));
-  const sum = (await Promise.all(counted)).reduce((total, each) => total + Number(each.count ?? 0), 0);
-  return `${ranges.length > MAX_COUNTED ? "at least " : ""}${sum} keys`;
+  const replies = ranges.slice(0, MAX_COUNTED).map(([key, range_end]) => range(fromBase64(key), { range_end, count_only: true }, space));
+  const sum = (await Promise.all(replies)).reduce((total, each) => total + Number(each.count ?? 0), 0);
+  return `${ranges.length > MAX_COUNTED ? "at least " : ""}${counted(sum, "key")}`;
 }
 
 // The versions of a key, the newest first, as far as the history goes.
-async function versions(name) {
+async function versions(name, space) {
   const found = [];
   let options = {};
   while (found.length < MAX_HISTORY) {
     let reply;
     try {
-      reply = await range(name, options);
+      reply = await range(name, options, space);
     } catch (error) {
       if (/compacted/.test(error.message)) return { found, compacted: true };
       throw error;
@@ -81,37 +79,37 @@ async function versions(name) {
 const neighbours = (found, place) => [found[place + 1], found[place]].map((each) => fromBase64(each?.value));
 
 // Two lists of revisions, which open the difference between the chosen ones.
-function comparison(name, revisions, from, to) {
+function comparison(name, space, revisions, from, to) {
   const choice = (label, chosen) => element("select", { "aria-label": label, onchange: () => {
-    location.hash = `#/difference/${encodeURIComponent(`${name}/${[older.value, newer.value].join("/")}`)}`;
+    location.hash = address([within("difference", space), `${name}/${older.value}/${newer.value}`]);
   } }, revisions.map((each) => element("option", { value: each, selected: each === chosen }, each)));
   const [older, newer] = [choice("Older revision", from), choice("Newer revision", to)];
   return element("p", { class: "row" }, "Compare revision ", older, " with ", newer);
 }
 
 // The difference between any two revisions of a key. The URL has the name of the key and both revisions.
-async function compared(place) {
+async function compared(place, _, __, space) {
   const [, name, from, to] = place.match(/^([^]*)\/(\d+)\/(\d+)$/) ?? [];
   if (name === undefined) throw new Error("This URL names no revisions.");
-  const pairs = await Promise.all([from, to].map((revision) => range(name, { revision })));
+  const pairs = await Promise.all([from, to].map((revision) => range(name, { revision }, space)));
   const [before, now] = pairs.map(({ kvs }) => fromBase64(kvs?.[0]?.value));
-  const { found } = await versions(name);
+  const { found } = await versions(name, space);
   const revisions = [...new Set([...found.map((each) => each.mod_revision), from, to])].sort((a, b) => Number(BigInt(b) - BigInt(a)));
   return [
-    path(name),
-    comparison(name, revisions, from, to),
+    path(name, space),
+    comparison(name, space, revisions, from, to),
     before === now ? element("p", { class: "faint" }, "Both revisions have the same value.") : element("section", {}, difference(before, now)),
   ];
 }
 
-async function key(name) {
-  const { found, compacted } = await versions(name);
+async function key(name, _, __, space) {
+  const { found, compacted } = await versions(name, space);
   const [newest] = found;
   const [kind, text] = newest ? described(fromBase64(newest.value)) : ["", ""];
   const editor = element("textarea", { "aria-label": "New value" });
   editor.defaultValue = newest ? decode(fromBase64(newest.value)) ?? "" : "";
   const failure = element("p", { class: "bad", role: "alert" });
-  const isAllowed = await mayChange(name);
+  const isAllowed = await mayChange(name, space);
   const attempt = (change) => async () => {
     try {
       await change();
@@ -121,10 +119,10 @@ async function key(name) {
     }
   };
   const keepsLease = newest && { ignore_lease: true }; // Otherwise the key would remain when its owner is gone.
-  const put = attempt(() => call("kv/put", { key: toBase64(name), value: toBase64(encode(editor.value)), ...keepsLease }));
-  const remove = attempt(async () => confirm(`Delete ${shown(name)}?`) && call("kv/deleterange", { key: toBase64(name) }));
+  const put = attempt(() => call("kv/put", { key: toBase64(name), value: toBase64(encode(editor.value)), ...keepsLease }, space));
+  const remove = attempt(async () => confirm(`Delete ${shown(name)}?`) && call("kv/deleterange", { key: toBase64(name) }, space));
   return [
-    path(name),
+    path(name, space),
     newest
       ? element("section", {}, element("p", { class: "faint" }, `${kind}, revision ${newest.mod_revision}`,
           newest.lease && newest.lease !== "0" ? [", with the lease ", link(BigInt(newest.lease).toString(16), "leases")] : ""), element("pre", {}, text))
@@ -134,7 +132,7 @@ async function key(name) {
           element("p", {}, element("button", { onclick: put }, "Save"), " ", newest && element("button", { onclick: remove }, "Delete")), failure)
       : element("p", { class: "faint" }, "You have no permission to change this key."),
     newest ? element("h2", {}, "History") : null,
-    found.length > 1 ? comparison(name, found.map((each) => each.mod_revision), found[1].mod_revision, newest.mod_revision) : null,
+    found.length > 1 ? comparison(name, space, found.map((each) => each.mod_revision), found[1].mod_revision, newest.mod_revision) : null,
     newest ? table([
       ["Revision", (each) => each.mod_revision, true],
       ["Version", (each) => each.version, true],
@@ -142,5 +140,5 @@ async function key(name) {
         ? element("pre", {}, described(fromBase64(each.value))[1]) : difference(...neighbours(found, found.indexOf(each))))],
     ], found, "") : null,
     compacted ? element("p", { class: "faint" }, "Older versions are compacted.") : null,
-  ].filter(Boolean);
+  ];
 }

@@ -148,9 +148,11 @@ class AuthState:
         """Require the permission to read all keys in a range, given as in `Range`."""
         return self._key_error(caller, _READ, key, range_end, keyspace)
 
-    def readable_parts(self, caller: Caller, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
+    def readable_parts(
+        self, caller: Caller, key: bytes, range_end: bytes, keyspace: str = ""
+    ) -> list[tuple[bytes, bytes]]:
         """The parts of a range, given as in `Range`, that a user may read."""
-        readable = self._keys_of(caller.user, _READ)
+        readable = self._keys_of(caller.user, _READ, keyspace)
         return [(key, range_end)] if readable is _ALL_KEYS else readable.within(key, range_end)
 
     def write_error(self, caller: Caller, key: bytes, range_end: bytes = b"", keyspace: str = "") -> Failure | None:

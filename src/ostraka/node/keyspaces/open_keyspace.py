@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, TypeVar
 
 from ostraka.database.access.auth import AuthState
@@ -13,8 +14,11 @@ from ostraka.database.commands import (
 )
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.range_load import RangeLoad
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.keyspaces.routes import MUST_WAIT, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
@@ -72,6 +76,7 @@ class OpenKeyspace:
         self.on_changed: Final[list[Callable[[], None]]] = []  # Called after the groups or replicas have changed.
         self._is_tidying = False
         self.is_deleted = False
+        self.load = RangeLoad()
         self.on_deleted: Final[list[Callable[[], None]]] = []
         for group in groups.values():
             self.add_replica(group)
@@ -79,6 +84,7 @@ class OpenKeyspace:
     def add_replica(self, group: Group) -> None:
         """Use a replica that this node has opened. It may still be empty."""
         self.groups[group.id] = group
+        group.observers.append(partial(self._count_changes, group))
         group.notice_observers.append(self.reservations.applied)
         self.routes.to(group.id).add_replica(group)
         self._changed()
@@ -179,6 +185,10 @@ class OpenKeyspace:
         """The revision to which the local replicas are compacted, and whether compacted versions are still there."""
         held = [group.query(ListHeldRanges()) for group in self.groups.values()]
         return min([each.compacted for each in held], default=0), any(each.is_sweeping for each in held)
+
+    def _count_changes(self, group: Group, entry: Entry, outcome: Outcome) -> None:
+        if group.role == "leader":
+            self.load.count_changes(outcome.changes)
 
     def tidy(self, auth: AuthState) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""

@@ -50,6 +50,8 @@ NEEDS: Final[dict[str, Need]] = {
             "/ostraka.v1.Sessions/Register",
             *[f"/ostraka.v1.Transactions/{name}" for name in ("Commit", "Reserve", "Run")],
             "/ostraka.v1.Buckets/List",
+            "/ostraka.v1.Monitoring/Nodes",
+            "/ostraka.v1.Monitoring/Samples",
         ),
         Need.CALLER,
     ),

@@ -4,6 +4,9 @@ Any page that a user opens can send requests to the user's own machine and netwo
 `Origin`. But a page can also let its own host name resolve to a member's address (DNS rebinding), and then `Origin`
 equals `Host`. So `Host` must be a name that only the operator controls. With TLS, the certificate ensures that.
 
+A proxy may replace `Host`, so that it differs from `Origin`. The dashboard therefore adds the header `PAGE_HEADER`,
+which a browser sends to another origin only with its consent (CORS). Then the name in `Origin` is checked like `Host`.
+
 Departs:  etcd accepts all hosts and origins by default, and checks hosts only while authentication is disabled.
 Evidence: tests/server/test_browsers.py.
 """
@@ -22,6 +25,8 @@ from ostraka.server.connections.gateway import send_error
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
+
+PAGE_HEADER: Final = "x-ostraka-page"
 
 
 class BrowserRules:
@@ -48,18 +53,16 @@ class BrowserRules:
             address = origin.partition("://")[2]
             if origin != "null" and not _name_in(address):
                 return Status.INVALID_ARGUMENT, f"ostraka: the header Origin is no URL: {origin[:200]!r}"
-            if origin == "null" or address.lower() != host.lower():
+            if origin == "null" or (address.lower() != host.lower() and PAGE_HEADER not in headers):
                 return (
                     Status.PERMISSION_DENIED,
                     f"ostraka: a page of {origin[:200]} may not call this server from a browser: see --cors",
                 )
+            if not origin.startswith("https://") and not self._is_own(_name_in(address)):
+                return _unknown_host(address)
         must_check = self._checks_all or ((for_browsers or bool(origin)) and not is_allowed_page)
         if must_check and scope["scheme"] != "https" and not self._is_own(_name_in(host)):
-            return (
-                Status.PERMISSION_DENIED,
-                f"ostraka: this member does not know the host name in {host[:200]!r}: use its IP address, or add the "
-                "name to --host-whitelist; nothing was done",
-            )
+            return _unknown_host(host)
         return None
 
     def _is_own(self, name: str) -> bool:
@@ -79,6 +82,14 @@ class _Guarded:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         refusal = self._rules.refusal(scope, self._for_browsers)
         await (self._app(scope, receive, send) if refusal is None else send_error(send, Outcome(*refusal)))
+
+
+def _unknown_host(address: str) -> Refusal:
+    return (
+        Status.PERMISSION_DENIED,
+        f"ostraka: this member does not know the host name in {address[:200]!r}: use its IP address, or add the "
+        "name to --host-whitelist; nothing was done",
+    )
 
 
 def _name_in(address: str) -> str:

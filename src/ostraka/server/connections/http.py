@@ -14,7 +14,7 @@ from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import Request
-from starlette.responses import JSONResponse, PlainTextResponse, Response
+from starlette.responses import JSONResponse, PlainTextResponse, RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
@@ -62,6 +62,7 @@ class HttpPages:
         monitoring = [*routes, Route("/metrics", self.metrics, methods=["GET"])]
         others: list[BaseRoute] = [Route("/version", self.version, methods=["GET"])]
         if dashboard is not None and has_gateway:
+            others += [Route(path, _to_dashboard) for path in ("/", "/ui")]
             others.append(Mount("/ui", browsers.guard(dashboard, for_browsers=True)))
         if has_gateway:
             gateway = browsers.guard(self.gateway)
@@ -85,6 +86,10 @@ class HttpPages:
 
     async def metrics(self, request: Request) -> Response:
         return Response(generate_latest(self.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+
+
+async def _to_dashboard(request: Request) -> Response:
+    return RedirectResponse("ui/")  # Relative, because a proxy may have another host and a prefix.
 
 
 def _not_found(request: Request, error: Exception) -> Response:

@@ -25,6 +25,7 @@ from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
+from ostraka.server.kv.ranges import UNCOUNTED
 from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
@@ -86,6 +87,7 @@ class ShardedKV(KeyspaceKV):
 
     def read(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
         keyspace = rpc.sharded
+        keyspace.load.count_read(read.key)
         if read.query is not None or rpc.level is not None or self._access.enabled or keyspace.is_deleted:
             return self._read_snapshot(rpc, read)
         ledger = keyspace.ledger.local()
@@ -144,13 +146,15 @@ class ShardedKV(KeyspaceKV):
         """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable."""
         keyspace, query = rpc.sharded, read.as_range()
         may_be_old = read.serializable if rpc.level is None else rpc.level.consistency is Consistency.EVENTUAL
+        counts = UNCOUNTED not in rpc.call.head.metadata
         is_local = may_be_old or (query.revision > 0 and not self._access.enabled)
 
         def begin(version: int) -> Work[RangeDone | Failure]:
             coordinator = keyspace.coordinator
             if may_be_old and query.revision <= 0:
-                return permitted(coordinator.ledger, version, _read_known(coordinator, query), is_local)
-            return permitted(coordinator.ledger, version, coordinator.read(query, max(query.revision, 0)), is_local)
+                return permitted(coordinator.ledger, version, _read_known(coordinator, query, counts), is_local)
+            work = coordinator.read(query, max(query.revision, 0), counts)
+            return permitted(coordinator.ledger, version, work, is_local)
 
         return coordinate(rpc, lambda: query, begin, response_of)
 
@@ -171,9 +175,9 @@ def _run_for(points: _Points, work: Work[Any], proceed: Callable[[_Points, Any],
     points[0][0].sharded.run(work, done, abort)
 
 
-def _read_known(coordinator: Coordinator, query: Range) -> Work[RangeDone | Failure]:
+def _read_known(coordinator: Coordinator, query: Range, counts: bool) -> Work[RangeDone | Failure]:
     snapshot = yield from snapshot_since(coordinator.ledger, 0)
-    return (yield from coordinator.read(query, snapshot.timestamp))
+    return (yield from coordinator.read(query, snapshot.timestamp, counts))
 
 
 def _execute(coordinator: Coordinator, command: Put | DeleteRange | Txn, version: int) -> Work[Response | Failure]:

@@ -239,6 +239,9 @@ class NodeCollector(Collector):
         yield _labelled(CounterMetricFamily, "etcd_network_disconnected_peers", "Lost connections.", both, lost)
         active = [([local, f"{peer:x}"], int(peer in member.host.connected)) for peer in peers]
         yield _labelled(GaugeMetricFamily, "etcd_network_active_peers", "1 for connected peers.", both, active)
+        health = member.records.of[member.id].health
+        links = [([peer], int(works)) for peer, works in (health.links if health else {}).items()]
+        yield _labelled(GaugeMetricFamily, "ostraka_link_works", "1 for nodes that are heard.", ["From"], links)
         known = [([local, f"{each:x}"], 1) for each in sorted(member.group.meta.members.everyone())]
         yield _labelled(GaugeMetricFamily, "etcd_network_known_peers", "1 for each member.", both, known)
         name, text = "etcd_network_peer_round_trip_time_seconds", "Round-trip times to peers, measured by each scrape."

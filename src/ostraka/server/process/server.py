@@ -57,6 +57,8 @@ from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.connections.wrong_scheme import Only
+from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process import bootstrap
 from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.allocator import release_unused_memory, reuse_large_blocks
@@ -236,7 +238,7 @@ class Server:
         network.was_removed = partial(was_removed, self.host, self.group)
         if network.was_removed(identity.member):
             raise self._removed()
-        self._make_services(Traffic(network.traffic, network.round_trip_times))
+        self._make_services(network)
 
     def _open_disks(self) -> Disk:
         """Open the data directory, and the separate directory of the log if there is one."""
@@ -313,7 +315,8 @@ class Server:
         self._closers.append(host.stop)
         return host
 
-    def _make_services(self, traffic: Traffic) -> None:
+    def _make_services(self, network: TcpNetwork) -> None:
+        traffic = Traffic(network.traffic, network.round_trip_times)
         config, checks = self.config, self.config.corruption_checks
         scheduler = FairScheduler(self.clock.call_soon, self.loop.call_later)
         self.member = Member(
@@ -340,6 +343,8 @@ class Server:
         self.corruption_check = CorruptionCheck(self.member, checks, repair)
         self._regular_backups = self._make_regular_backups()
         watch = Watch(self.member, config.watch_progress_interval)
+        events = EventFile(config.data_dir, self.disk.run_later)
+        self._monitor = Monitor(self.member, network, events, traffic.lateness, lambda: watch.watchers.count)
         router = router_of(self.member, watch)
         router.on_error = self.member.internal_errors.report
         make_http1 = partial(self._make_http1, router, watch, traffic, Activity(self.member, config.extensive_metrics))
@@ -463,6 +468,7 @@ class Server:
     async def run(self) -> str:
         """Serve until `stop` is called. Returns the reason; "" for an orderly stop."""
         self.host.start(self.lifecycle.directory)
+        self._monitor.start(self.config.name)
         LeaseExpiry(self.host, self.group, self.config.settings.election_timeout).start()
         AutoCompaction(self.member, self.config.retention).start()
         self.corruption_check.start()
@@ -481,6 +487,7 @@ class Server:
         self.systemd.start_watchdog()
         self.loop.call_later(UNREADY_LOG_INTERVAL, self._log_why_unready)
         reason = await self.outcome
+        self._monitor.report_stop(reason)
         if reason:
             await self.listener.stop()
         else:
@@ -545,6 +552,7 @@ class Server:
 
     def _serve_clients(self) -> None:
         self.member.begin_serving()
+        self._monitor.check()  # Every change that a client makes from now on is an event.
         self.serves_clients.set()
         self.listener.serve_early_connections()
         if self._regular_backups is not None:
@@ -666,6 +674,9 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
         BUILD_NAME,
         config.data_dir,
     )
+    if make_dashboard is not None and config.has_gateway:
+        for url in (config.listen_client_http_urls or config.advertise_client_urls)[:1]:
+            log.info("the dashboard is at %s/ui/", url.rstrip("/"))
     tune_garbage_collector()
     release_unused_memory()  # Imports and the replay of the log leave freed memory in the heap.
     try:

@@ -13,6 +13,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
+from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Tally, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
@@ -91,6 +92,7 @@ class Member:
         self.buckets = buckets  # None: this member can't have any.
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.tallies: Final[dict[str, Tally]] = {}
+        self.records: Final = Records(host.timeline.name)  # `Monitor` fills them.
         self.internal_errors: Final = InternalErrors(host, self.tallies)
         self.range_successes: Final = Histogram()  # Durations of local reads.
         self.range_failures: Final = Histogram()

@@ -21,6 +21,7 @@ from ostraka.server.services.leases.service import Lease
 from ostraka.server.services.locks.election import Election
 from ostraka.server.services.locks.lock import Lock
 from ostraka.server.services.locks.lock_queue import LockQueue
+from ostraka.server.services.monitoring import Monitoring
 from ostraka.server.services.reflection import Reflection
 from ostraka.server.services.sessions import Sessions
 from ostraka.server.services.signed import Signed
@@ -43,6 +44,6 @@ def router_of(member: Member, watch: Watch | None = None) -> Router:
     data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member))
     waiting = (KeyspaceWatches(watch), Signed(member, watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
-    for service in (*data, *waiting, *cluster, Health(member), Reflection()):
+    for service in (*data, *waiting, *cluster, Health(member), Monitoring(member), Reflection()):
         service.register(methods)
     return methods.router

@@ -9,7 +9,6 @@ The record is in memory: after a restart, a member keeps the history for a whole
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from typing import Final
 
@@ -28,8 +27,6 @@ MIN_AGE_INTERVAL: Final[Duration] = SECOND
 """The shortest time between them, so that a tiny retention time does not keep the server busy."""
 FULL_RATIO: Final = 0.5
 """The part of its space from which on data counts as filling it."""
-
-log = logging.getLogger("ostraka.server")
 
 
 class Revisions:
@@ -81,7 +78,6 @@ class AutoCompaction:
         if member.group.role != "leader" or self._proposal_pending:
             return
         if revision > max(status.compact_revision, 0) and self._needed(status):
-            log.info("compacting the history before revision %d", revision)
             self._propose(member.access.for_server(Compact(revision)))
         elif status.is_sweeping:
             self._propose(Sweep())
@@ -94,7 +90,6 @@ class AutoCompaction:
             known = self._of_keyspaces.setdefault(keyspace.keyspace.ledger, Revisions(self._retention))
             revision = known.compactable(keyspace.revision, now)
             if keyspace.is_leader and revision > keyspace.compaction()[0] and self._needed(status):
-                log.info("compacting the history of %s before revision %d", keyspace.keyspace.name, revision)
                 keyspace.run(keyspace.coordinator.compact(revision), _ignore)
 
     def _needed(self, status: DatabaseStatus) -> bool:

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
-from ostraka.client.diagnosis import Access, ask, diagnose
+from ostraka.client.diagnosis import Access, ask, diagnose, network_findings
+from ostraka.client.topology import list_nodes
 from ostraka.text import printable
 
 
@@ -20,8 +21,12 @@ def doctor(arguments: Sequence[str]) -> int:
         lambda endpoint: ask(open_client(options, [endpoint])), lambda: http_context(options), options.timeout
     )
     examined, findings = diagnose(options.endpoints, access)
+    if examined:
+        with open_client(options, [examined[0].endpoint]) as client:
+            findings = network_findings(lambda: list_nodes(client), access) + findings
     for each in examined:
         state = "leads" if each.status.leader == each.status.header.member_id else "follows"
+        state = state if each.status.leader else "has no leader"
         print(printable(f"{each.endpoint}: member {each.status.header.member_id:x}, {each.status.version}, {state}"))
     for finding in findings:
         print(*map(printable, (f"{finding.where}: {finding.what}", f"    {finding.do}")), sep="\n")

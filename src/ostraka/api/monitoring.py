@@ -1,0 +1,92 @@
+"""The documents of the Monitoring service. Nodes also report them to each other. Ids are hexadecimal texts."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+NODES: Final = "/ostraka.v1.Monitoring/Nodes"
+EVENTS: Final = "/ostraka.v1.Monitoring/Events"
+SAMPLES: Final = "/ostraka.v1.Monitoring/Samples"
+LOADS: Final = "/ostraka.v1.Monitoring/Loads"
+
+MAX_FSYNC_DURATION: Final = 0.025
+"""Maximum duration of a normal fsync, in seconds: a quarter of the default heartbeat interval.
+
+A leader with a slower disk may send its heartbeats too late under load, which causes elections.
+"""
+MAX_LOOP_DELAY: Final = 0.1
+"""Maximum normal delay of the event loop, in seconds: the default heartbeat interval."""
+MAX_TEXT_LENGTH: Final = 500  # Characters of an event.
+
+Time = Annotated[float, msgspec.Meta(ge=0, le=1e11)]  # Seconds since 1970, by the clock of the reporting node.
+Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT_LENGTH)]
+
+
+class Event(msgspec.Struct, frozen=True, gc=False):
+    """An event that one node has recorded."""
+
+    time: Time
+    kind: Text
+    text: Text
+    warning: bool
+
+
+class ClusterEvent(Event, frozen=True):
+    """An event at its first time, with the names of all nodes that have recorded it."""
+
+    nodes: list[str]
+
+
+class Sample(msgspec.Struct, frozen=True, gc=False):
+    """The work of a node in the seconds before `time`. Durations are means in seconds; None: there was no such work."""
+
+    time: Time
+    requests: float  # Calls of clients per second.
+    latency: float | None
+    sync: float | None  # The duration of a sync of the log.
+    delay: float | None  # The delay of the event loop.
+    size: int  # Bytes of the data.
+    applied: int  # The last applied entry of the default group; 0 on data nodes.
+    lag: int  # Entries of all groups that the node knows as committed, and has not applied yet.
+
+
+class Load(msgspec.Struct, frozen=True, gc=False):
+    """Reads and changed keys per second, in the range of a sharded keyspace that begins with `key`."""
+
+    keyspace: str
+    key: bytes
+    reads: float
+    writes: float
+    ranges: int  # The number of ranges in the keyspace.
+
+
+class Health(msgspec.Struct, frozen=True):
+    """The present state of a running node. The role, the leader and the log are those of the default group."""
+
+    leads: bool = False
+    has_leader: bool = False
+    term: int = 0
+    applied: int = 0
+    revision: int = 0
+    alarms: tuple[str, ...] = ()
+    links: dict[str, bool] = {}  # For each node that it should hear: True if it does.
+    replicas: int = 0  # Its replicas of the groups of sharded keyspaces.
+    leaderships: int = 0  # Those of them that lead.
+    watches: int = 0
+    sample: Sample | None = None  # The newest one.
+    has_slow_disk: bool = False
+    is_overloaded: bool = False
+
+
+class NodeStatus(msgspec.Struct):
+    """A member or data node."""
+
+    id: str
+    name: str  # Empty: it has never started.
+    url: str = ""  # For clients.
+    zone: str = ""
+    is_member: bool = True
+    votes: bool = True
+    health: Health | None = None  # None: unknown.

@@ -1,0 +1,45 @@
+"""`ostraka events`: the recent events of the whole cluster, on one time line."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from datetime import datetime
+
+import msgspec
+
+from ostraka.api import etcd
+from ostraka.api.monitoring import EVENTS, ClusterEvent
+from ostraka.cli.connection import open_client
+from ostraka.cli.printing import print_as
+from ostraka.cli.request import DONE, command_parser, print_error
+from ostraka.client.topology import list_nodes
+from ostraka.errors import OstrakaError
+from ostraka.text import printable
+
+COLUMNS = ("time", "level", "kind", "event")
+
+
+def events(arguments: Sequence[str]) -> int:
+    """Run `ostraka events`. Returns the exit code."""
+    parser = command_parser("events", "List the recent events of all nodes, the oldest first. It needs no leader.")
+    parser.add_argument("--limit", type=int, default=100, metavar="N", help="only the last N; 0: all; default: 100")
+    options = parser.parse_args(arguments)
+    if options.limit < 0:
+        parser.error("--limit must not be negative")
+    try:
+        with open_client(options) as client:
+            found = msgspec.json.decode(client.call(EVENTS, etcd.MonitoringRequest()).json, type=list[ClusterEvent])
+            silent = ", ".join(node.name for node in list_nodes(client) if node.name and node.health is None)
+    except OstrakaError as error:
+        return print_error(error)
+    found = found[-options.limit :]
+    rows = [(_local(each.time), "warning" if each.warning else "info", each.kind, each.text) for each in found]
+    print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(found))
+    if silent:
+        print(printable(f"the member gets no reports from {silent}: their newest events are missing"), file=sys.stderr)
+    return DONE
+
+
+def _local(time: float) -> str:
+    return datetime.fromtimestamp(time).astimezone().isoformat(" ", "seconds")

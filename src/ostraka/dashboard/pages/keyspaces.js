@@ -1,0 +1,107 @@
+// Sharded keyspaces: their ranges with size and load, their groups, and their open transactions.
+
+const MIN_HOT_RATE = 100; // Reads and writes per second.
+const HOT_FACTOR = 5; // A hot range has this many times the mean load of the others.
+const MAX_RANGES = 100; // Ranges of a keyspace that are listed: the busiest ones.
+const SIZE_SAMPLE = 8; // The size of a range is estimated from this many keys.
+const MIN_SIZE_AGE = 10_000; // Milliseconds before a range is measured again.
+
+const firstKey = (key) => shown(fromBase64(key)) || "first key";
+const keyRange = ({ key, range_end }) => `${firstKey(key)} … ${shown(fromBase64(range_end)) || "last key"}`;
+const operations = (load) => (load ? load.reads + load.writes : 0);
+const loadsOf = (keyspace) => (monitored("loads").data ?? []).filter((each) => each.keyspace === keyspace);
+const totalLoad = (keyspace) => loadsOf(keyspace).reduce((sum, each) => sum + operations(each), 0);
+
+const isHot = (load) => operations(load) >= MIN_HOT_RATE && load.ranges > 1
+  && operations(load) >= HOT_FACTOR * (totalLoad(load.keyspace) - operations(load)) / (load.ranges - 1);
+
+// The hot ranges as problems.
+const hotRanges = () => (monitored("loads").data ?? []).filter(isHot).map((each) => ({
+  where: "cluster",
+  what: `hot range: in the keyspace ${each.keyspace}, the range from “${shortened(firstKey(each.key))}” gets much more load than the others`,
+  do: "see Keyspaces; split the range and move a part with `ostraka keyspace`, or spread the popular keys",
+  is_outage: false,
+}));
+
+const sizes = new Map(); // For each range: { keys, size, dueAt }.
+let isMeasuring = false;
+const sizeId = ({ id }, { key, range_end }) => `${id} ${key} ${range_end}`;
+
+// Count the keys of these ranges, one after the other. Repeating this takes at most 1 % of the time.
+async function measure(ranges) {
+  if (isMeasuring) return;
+  isMeasuring = true;
+  const due = ranges.filter((each) => performance.now() >= (sizes.get(sizeId(...each))?.dueAt ?? 0));
+  for (const [keyspace, each] of due) {
+    if (route().name !== "keyspaces") break;
+    const began = performance.now();
+    const reply = await range(fromBase64(each.key) || "\0", { range_end: each.range_end ?? toBase64("\0"), limit: SIZE_SAMPLE }, keyspace.name).catch(() => null);
+    const keys = reply && Number(reply.count ?? 0);
+    const mean = (reply?.kvs ?? []).reduce((sum, pair, _, all) => sum + (fromBase64(pair.key) + fromBase64(pair.value)).length / all.length, 0);
+    sizes.set(sizeId(keyspace, each), { keys, size: keys * mean, dueAt: began + Math.max(MIN_SIZE_AGE, 100 * ranges.length * (performance.now() - began)) });
+  }
+  isMeasuring = false;
+  if (due.length) showMonitored();
+}
+
+// The busiest ranges in the order of their keys, each with its number and load.
+function busiest({ keyspace, ranges = [] }) {
+  const loads = new Map(loadsOf(keyspace.name).map((each) => [each.key, each]));
+  return ranges.map((each, place) => ({ ...each, number: place + 1, load: loads.get(each.key ?? "") }))
+    .sort((a, b) => operations(b.load) - operations(a.load)).slice(0, MAX_RANGES).sort((a, b) => a.number - b.number);
+}
+
+function rangeTable(keyspace, ranges) {
+  const total = totalLoad(keyspace.name);
+  const share = (load) => Math.round(total && 100 * operations(load) / total);
+  const size = (each) => sizes.get(sizeId(keyspace, each));
+  return table([
+    ["Range", (each) => [element("span", { class: "faint" }, `${each.number} `), keyRange(each)]],
+    ["Share of the load", ({ load }) => element("div", { class: isHot(load) ? "bar troubled" : "bar" },
+      shape("svg", {}, shape("rect", { width: `${share(load)}%`, height: "100%" })), element("span", {}, `${share(load)} %`, isHot(load) && " hot"))],
+    ["Reads", ({ load }) => rate(load?.reads ?? 0), true],
+    ["Writes", ({ load }) => rate(load?.writes ?? 0), true],
+    ["Keys", (each) => size(each)?.keys, true],
+    ["Size", (each) => size(each)?.keys != null && `≈ ${bytes(size(each).size)}`, true],
+    ["Group", (each) => (each.moving_to ? `${each.group} → ${each.moving_to}` : each.group), true],
+  ], ranges, "", "cards ranges");
+}
+
+// The transactions that hold locks. Normally they last for milliseconds.
+function transactions(groups, member) {
+  const found = new Map();
+  for (const group of groups)
+    for (const each of group.transactions ?? []) {
+      const id = `${each.revision}/${each.member}/${each.number}`;
+      found.set(id, { ...each, groups: [...(found.get(id)?.groups ?? []), group.id] });
+    }
+  return [element("p", { class: "faint" }, found.size ? "Transactions with locks, the oldest first" : "No transaction holds locks."),
+    found.size > 0 && table([
+      ["Reads at revision", (each) => each.revision, true],
+      ["Coordinator", (each) => (Number(each.member ?? 0) ? member(each.member) : "a client's reservation")],
+      ["Locks in groups", (each) => each.groups.join(", ")],
+    ], [...found.values()].sort((a, b) => Number(BigInt(a.revision ?? 0) - BigInt(b.revision ?? 0))), "")];
+}
+
+async function keyspaces(_, overview) {
+  const { keyspaces: found = [], error } = await call("keyspaces/list").catch(ifForbidden({ error: true }));
+  if (error) return [heading("Sharded keyspaces", "Only the role root may list them."), nameField("Open a keyspace", (text) => [within("keys", text)])];
+  if (!found.length) return [heading("Sharded keyspaces"), element("p", { class: "faint" }, "There are none.")];
+  const names = new Map((overview?.members ?? []).map((each) => [each.id, each.name]));
+  const member = (id) => names.get(BigInt(id).toString(16)) || BigInt(id).toString(16);
+  const described = await Promise.all(found.map((keyspace) => call("keyspaces/describe", { name: keyspace.name }).catch((error) => ({ keyspace, error }))));
+  measure(described.flatMap((each) => busiest(each).map((range) => [each.keyspace, range])));
+  return described.flatMap(({ keyspace, groups = [], ranges = [], error }) => [
+    heading(keyspace.name, link("Browse its keys", within("keys", keyspace.name), "")),
+    ...error ? [element("p", { class: "bad" }, error.message)] : [
+      rangeTable(keyspace, busiest({ keyspace, ranges })),
+      ranges.length > MAX_RANGES && element("p", { class: "faint" }, `The ${MAX_RANGES} busiest of ${ranges.length} ranges.`),
+      table([
+        ["Group", (each) => [each.id, each.ledger && element("span", { class: "faint" }, " · ledger")]],
+        ["Leader", (each) => (each.leader ? member(each.leader) : element("span", { class: "doubt" }, "unknown"))],
+        ["Ranges", (each) => ranges.filter((range) => range.group === each.id).length, true],
+      ], groups, ""),
+      ...transactions(groups, member),
+    ],
+  ]);
+}

@@ -1,0 +1,1 @@
+"""Events and measurements of a running node, and their exchange with the members: see docs/decisions/0037."""

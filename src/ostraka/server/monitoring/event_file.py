@@ -1,0 +1,46 @@
+"""The file with a node's own events, one JSON object a line, so that they outlast a restart.
+
+The file is never synced, and its errors are ignored: the log has the same events, and the node must run without them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from ostraka.api.monitoring import Event
+from ostraka.server.monitoring.records import MAX_EVENTS
+
+
+class EventFile:
+    """The file of one node."""
+
+    def __init__(self, data_dir: Path, run_later: Callable[[Callable[[], None]], None]) -> None:
+        """`run_later` runs jobs in their order, outside the event loop."""
+        self._path: Final = data_dir / "events.jsonl"
+        self._run_later: Final = run_later
+        self._room = 0  # Lines that may be appended. The first write replaces the file, whose end may be torn.
+
+    def read(self) -> list[Event]:
+        """The events in the undamaged lines."""
+        events = []
+        with suppress(OSError):
+            for line in self._path.read_bytes().splitlines():
+                with suppress(msgspec.DecodeError, UnicodeError):
+                    events.append(msgspec.json.decode(line, type=Event))
+        return events
+
+    def add(self, event: Event, kept: Collection[Event]) -> None:
+        """Append an event. If the file is too long, replace it by the kept events, which include this one."""
+        mode, events = ("ab", [event]) if self._room else ("wb", list(kept))
+        self._room = self._room - 1 if self._room else MAX_EVENTS
+        self._run_later(partial(self._write, mode, msgspec.json.Encoder().encode_lines(events)))
+
+    def _write(self, mode: str, lines: bytes) -> None:
+        with suppress(OSError), self._path.open(mode) as file:
+            file.write(lines)

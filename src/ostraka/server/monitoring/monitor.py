@@ -1,0 +1,127 @@
+"""The monitor of a server process: each second it looks for changes, and reports them to the other nodes.
+
+Evidence: tests/server/test_monitoring.py, tests/process/test_events.py.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka import __version__
+from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Load, Sample
+from ostraka.database.commands import ListNodes, NodeState, ReadStatus
+from ostraka.model.ids import SECOND, NodeId
+from ostraka.node.metrics import Histogram
+from ostraka.server.monitoring.changes import Changes
+from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.monitoring.peers import Peers
+from ostraka.server.monitoring.ranges import Ranges
+from ostraka.server.monitoring.records import SAMPLE_SECONDS, Report
+from ostraka.server.monitoring.sampling import Sampler
+from ostraka.server.monitoring.status import own_health
+from ostraka.server.rpc.member import Member
+from ostraka.transport.tcp import TcpNetwork
+
+MAX_REMOVED: Final = 16  # Removed nodes whose records are kept.
+
+log = logging.getLogger("ostraka.events")
+
+
+class Monitor:
+    """Logs and keeps the events of one node, and takes its samples."""
+
+    def __init__(
+        self, member: Member, network: TcpNetwork, file: EventFile, lateness: Histogram, watches: Callable[[], int]
+    ) -> None:
+        """`lateness`: the delays of the event loop. `watches` returns the number of watches."""
+        self._member: Final = member
+        self._host: Final = member.host
+        self._file: Final = file
+        self._watches: Final = watches
+        self._own: Final = member.records.of[member.id]
+        self._changes: Final = Changes(member)
+        self._ranges: Final = Ranges(member)
+        self._peers: Final = Peers(member, network)
+        self._sampler: Final = Sampler(member, lateness)
+        self._sampled_at = member.host.clock.now()
+        self._ticks = 0
+        self._unsent: list[Event] = []
+        self._started: list[NodeId] = []  # The nodes of the cluster, without those that have never run.
+
+    def start(self, name: str) -> None:
+        """Begin to monitor the node with this name."""
+        self._own.add(Report(events=self._file.read()))
+        self._host.timeline.names[self._member.id] = name
+        self._host.timeline.observers.append(self._keep)
+        self._host.timeline.record("process", f"{name} has started with Ostraka {__version__}")
+        self._member.group.on_role_changed += [self._peers.check_connections, self._changes.check_leader]
+        self._tick()
+
+    def report_stop(self, reason: str) -> None:
+        """Tell the other nodes why this process ends. `reason` is empty for an orderly stop."""
+        if not reason:
+            self._host.attempt(self.check)
+        text = f"{self._host.timeline.name(self._member.id)} stops" + (f": {reason}" if reason else " on request")
+        self._add("process", text, bool(reason))  # The server logs the reason itself.
+        self._peers.send(Report(events=self._unsent))
+
+    def check(self) -> None:
+        """Record the changes of the state since the last check."""
+        if self._host.stopped:
+            return
+        nodes, status = self._member.query(ListNodes()), self._member.query(ReadStatus())
+        if nodes is None or status is None:
+            return
+        self._host.timeline.names.update({node.id: node.name for node in nodes if node.name})
+        self._changes.check(nodes, status)
+        self._ranges.check()
+        removed, records = {node.id for node in nodes if node.state is NodeState.REMOVED}, self._member.records.of
+        self._started = [node.id for node in nodes if node.name and node.id not in removed]
+        for node in [each for each in records if each in removed][:-MAX_REMOVED]:
+            del records[node]
+
+    def _keep(self, kind: str, text: str, warning: bool) -> None:
+        log.log(logging.WARNING if warning else logging.INFO, "%s", text[:MAX_TEXT_LENGTH])
+        self._add(kind, text, warning)
+
+    def _add(self, kind: str, text: str, warning: bool) -> None:
+        text = text.encode(errors="backslashreplace").decode()  # The name of a file need not be UTF-8.
+        event = Event(time.time(), kind, text[:MAX_TEXT_LENGTH], warning)
+        self._unsent.append(event)
+        self._own.add(Report(events=[event]))
+        self._file.add(event, self._own.events)
+
+    def _tick(self) -> None:
+        if not self._host.stopped:
+            self._host.clock.call_at(self._host.clock.now() + SECOND, self._tick)
+            self._host.attempt(self.check)
+            self._host.attempt(self._report)
+
+    def _report(self) -> None:
+        self._peers.listen(self._started)
+        samples, loads = self._sample_if_due()
+        health = own_health(self._member)
+        health = replace(
+            health,
+            links={f"{peer:x}": works for peer, works in self._peers.links.items()},
+            watches=self._watches(),
+            sample=samples[0] if samples else health.sample,
+            has_slow_disk=self._sampler.slow_disk.is_exceeded,
+            is_overloaded=self._sampler.overload.is_exceeded,
+        )
+        self._own.add(Report(health, (), samples, loads))
+        events, self._unsent = self._unsent, []
+        self._peers.send(Report(health, events, samples, loads))
+
+    def _sample_if_due(self) -> tuple[list[Sample], list[Load] | None]:
+        self._ticks += 1
+        if self._ticks % SAMPLE_SECONDS != 2:  # The first sample covers one second, so that the dashboard has figures.
+            return [], None
+        before, self._sampled_at = self._sampled_at, self._host.clock.now()
+        seconds = (self._sampled_at - before) / SECOND
+        return [self._sampler.take(time.time(), seconds)], self._ranges.take_loads(seconds)

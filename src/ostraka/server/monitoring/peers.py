@@ -1,0 +1,97 @@
+"""The exchange of reports with the other nodes, and the state of the links to them.
+
+An open connection proves little: a proxy, or the kernel of a stopped process, keeps it open. So each node sends a
+report every tick, and a link works only while bytes arrive. Consensus does not depend on this judgement.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from ostraka.model.ids import DEFAULT_GROUP, NodeId
+from ostraka.server.monitoring.records import Report
+from ostraka.server.rpc.member import Member
+from ostraka.transport import wire
+from ostraka.transport.tcp import TcpNetwork
+
+MAX_SILENT_TICKS: Final = 4  # Ticks and not seconds, so that a node does not blame others for its own pause.
+
+_decode: Final = msgspec.msgpack.Decoder(Report).decode
+
+
+class Peers:
+    """The other nodes, as one node sees them."""
+
+    def __init__(self, member: Member, network: TcpNetwork) -> None:
+        self.links: Final[dict[NodeId, bool]] = {}  # True for those that work. A new link is missing at first.
+        self._member: Final = member
+        self._network: Final = network
+        self._received: dict[NodeId, int] = {}  # Bytes at the last tick.
+        self._silent: Counter[NodeId] = Counter()  # Ticks since the last sign of life.
+        self._losses: dict[NodeId, int] = {}  # Lost connections and frames before the last report to each member.
+        member.host.links.handlers[wire.Report] = self._add_report
+
+    def _add_report(self, sender: NodeId, frame: wire.Report) -> None:
+        self._member.records.of[sender].add(_decode(frame.content))
+
+    def listen(self, nodes: Collection[NodeId]) -> None:
+        """Count a tick for the links that this node keeps to any of these nodes."""
+        network, connected, reporting = self._network, self._member.host.connected, self._network.reporting_peers()
+        peers = [each for each in nodes if each != self._member.id and (each in network.members or each in connected)]
+        before, self._received = self._received, {peer: network.traffic[peer].received_bytes for peer in peers}
+        for peer in before.keys() - self._received.keys():
+            self.links.pop(peer, None)
+            del self._silent[peer]
+            self._forget_present(peer)
+        for peer in peers:
+            is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
+            self._silent[peer] = 0 if is_heard else self._silent[peer] + 1
+            if is_heard or self._silent[peer] >= MAX_SILENT_TICKS:
+                self._set(peer, is_heard)
+        self.check_connections()
+
+    def check_connections(self) -> None:
+        """Record the loss of each link whose connection has ended."""
+        for peer in sorted(self.links.keys() - self._member.host.connected):
+            self._set(peer, False)
+
+    def _set(self, peer: NodeId, works: bool) -> None:
+        timeline = self._member.host.timeline
+        if works != self.links.get(peer, True):
+            own, other = timeline.name(self._member.id), timeline.name(peer)
+            text = f"{own} has a link to {other} again" if works else f"{own} has lost its link to {other}"
+            timeline.record("link", text if peer in self.links else f"{own} has no link to {other}", not works)
+        self.links[peer] = works
+        if not works:
+            self._forget_present(peer)
+
+    def _forget_present(self, peer: NodeId) -> None:
+        record = self._member.records.of[peer]
+        record.health, record.loads = None, ()
+
+    def send(self, news: Report) -> None:
+        """Send the news to the members, or the whole record to those that may have missed a report.
+
+        Data nodes get only the health of members, so that the reported bytes don't grow with the square of the nodes.
+        """
+        member, network = self._member, self._network
+        members, own = member.group.meta.members.everyone(), member.records.of[member.id]
+        usual, brief = _frame(news), _frame(Report(news.health if member.id in members else None))
+        before, self._losses = self._losses, {}
+        for peer in network.reporting_peers():
+            if peer not in members:
+                network.send(peer, brief)
+                continue
+            self._losses[peer] = network.traffic[peer].disconnections + network.traffic[peer].send_failures
+            if self._losses[peer] == before.get(peer):
+                network.send(peer, usual)
+            else:
+                network.send(peer, _frame(Report(own.health, list(own.events), list(own.samples), own.loads)))
+
+
+def _frame(report: Report) -> bytes:
+    return wire.encode(wire.Report(DEFAULT_GROUP, msgspec.msgpack.encode(report)))

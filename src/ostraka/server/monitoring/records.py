@@ -1,0 +1,101 @@
+"""The events, samples and health that a node has of itself and of the other nodes, and their summary."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from math import ceil
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from ostraka.api.monitoring import ClusterEvent, Event, Health, Load, Sample
+from ostraka.model.ids import NodeId
+
+SAMPLE_SECONDS: Final = 5
+MAX_SAMPLES: Final = 3600 // SAMPLE_SECONDS  # For each node.
+MAX_EVENTS: Final = 500  # For each node.
+MAX_LISTED_EVENTS: Final = 2000  # For all nodes together.
+MAX_LISTED_SAMPLES: Final = 4000  # For all nodes together. If there are more, neighbours are joined.
+
+T = TypeVar("T")
+
+
+class Report(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The news that a node sends each second. Events and samples may be repeated."""
+
+    health: Health | None = None
+    events: Sequence[Event] = ()
+    samples: Sequence[Sample] = ()
+    loads: Sequence[Load] | None = None  # None: unchanged.
+
+
+class NodeRecord:
+    """The sum of one node's reports."""
+
+    def __init__(self) -> None:
+        self.health: Health | None = None
+        self.events: Final[dict[Event, None]] = {}  # An ordered set, as is `samples`.
+        self.samples: Final[dict[Sample, None]] = {}
+        self.loads: Sequence[Load] = ()
+
+    def add(self, report: Report) -> None:
+        self.health = report.health or self.health
+        _extend(self.events, report.events, MAX_EVENTS)
+        _extend(self.samples, report.samples, MAX_SAMPLES)
+        if report.loads is not None:
+            self.loads = report.loads
+
+
+class Records:
+    """The records of all nodes."""
+
+    def __init__(self, name: Callable[[NodeId], str]) -> None:
+        self.of: Final[defaultdict[NodeId, NodeRecord]] = defaultdict(NodeRecord)
+        self._name: Final = name
+
+    def events(self) -> list[ClusterEvent]:
+        """All events in the order of time. Equal events of different nodes are one, however late a node learns it."""
+        recorded = [(event, self._name(node)) for node, record in self.of.items() for event in record.events]
+        merged: list[ClusterEvent] = []
+        last: dict[str, ClusterEvent] = {}  # By text.
+        for event, name in sorted(recorded, key=lambda each: each[0].time):
+            if event.text not in last or name in last[event.text].nodes:
+                last[event.text] = ClusterEvent(event.time, event.kind, event.text, event.warning, [])
+                merged.append(last[event.text])
+            last[event.text].nodes.append(name)
+        return merged[-MAX_LISTED_EVENTS:]
+
+    def samples(self) -> dict[str, list[Sample]]:
+        """The samples by the names of their nodes."""
+        step = max(1, ceil(sum(len(each.samples) for each in self.of.values()) / MAX_LISTED_SAMPLES))
+        found: dict[str, list[Sample]] = {}
+        for node, record in self.of.items():
+            samples = list(record.samples)
+            if step > 1:
+                samples = [_peak(samples[first : first + step]) for first in range(0, len(samples), step)]
+            found.setdefault(self._name(node), []).extend(samples)  # A new node may have the name of a removed one.
+        return found
+
+    def loads(self) -> list[Load]:
+        """The load of each busy range, on all nodes together."""
+        sums: dict[tuple[str, bytes], Load] = {}
+        for load in [load for record in self.of.values() for load in record.loads]:
+            if (other := sums.get((load.keyspace, load.key))) is not None:
+                load = replace(load, reads=load.reads + other.reads, writes=load.writes + other.writes)
+            sums[load.keyspace, load.key] = load
+        return list(sums.values())
+
+
+def _extend(kept: dict[T, None], new: Iterable[T], limit: int) -> None:
+    kept.update(dict.fromkeys(new))
+    for oldest in list(islice(kept, max(0, len(kept) - limit))):
+        del kept[oldest]
+
+
+def _peak(samples: Sequence[Sample]) -> Sample:
+    """The maximum of each field, so that a short fault stays visible."""
+    columns = zip(*map(astuple, samples), strict=True)
+    return Sample(*[max(filter(None, column), default=column[0]) for column in columns])

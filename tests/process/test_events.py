@@ -1,0 +1,33 @@
+"""`ostraka events` and `ostraka doctor` on a real cluster with one member dead, and one cut off."""
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.harness.proxies import Proxied
+from tests.process.conftest import COMMAND, FAST
+from tests.process.recorder import until
+
+pytestmark = pytest.mark.process
+
+
+def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):
+    with Proxied(tmp_path, 3, "raft", FAST, COMMAND) as cluster:
+        cluster.start()
+        first, second, third = cluster.nodes
+
+        def expect(command, *texts):
+            def is_shown():
+                cluster.sleep(0.5)
+                main([command, "--endpoints", first.endpoint])
+                shown = "".join(capsys.readouterr())
+                return all(text in shown for text in texts)
+
+            until(is_shown, f"{command} shows {texts}", cluster)
+
+        expect("events", "n2 has started", "n3 has started", "leads the cluster in term")
+        second.kill()
+        cluster.partition([third])
+        expect("doctor", "network partition: n1 | n3;", "don't answer: n2")
+        expect("events", "n2 has started", "link to n3", "no reports from n2, n3")
+        cluster.mend()
+        expect("events", "n1 has a link to n3 again", "n3 has a link to n1 again")

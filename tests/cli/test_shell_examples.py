@@ -31,6 +31,7 @@ ELSEWHERE = {
     "docs/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
     "docs/gateway.md": r"",  # tests/server/test_gateway.py
     "docs/keyspaces.md": r"",  # tests/process/test_keyspaces.py
+    "docs/mirror.md": r"",  # tests/mirror/test_copier.py
     "docs/protocols/pbft.md": r"",  # tests/process/test_pbft.py
     "docs/simulating.md": r"",  # tests/cli/test_simulate.py
     "docs/tls.md": r"",  # tests/process/test_tls.py

@@ -37,6 +37,13 @@ class Proxy:
             await asyncio.sleep(0.01)
         await self._server.wait_closed()
 
+    def redirect(self, upstream: str) -> None:
+        """Close all connections, and lead new ones to another server."""
+        host, _, port = upstream.rpartition(":")
+        self.upstream = host, int(port)
+        for side in [*self.sides]:
+            side.transport.abort()
+
     def loses(self) -> bool:
         """True if the next piece of data must be lost."""
         return self.one_in > 0 and self.dice.getrandbits(32) % self.one_in == 0

@@ -36,6 +36,7 @@ FILES = (
     "reflection_v1.proto",
     "reflection_v1alpha.proto",
     "sessions.proto",
+    "mirror.proto",
     "keyspaces.proto",
     "buckets.proto",
     "monitoring.proto",

@@ -69,5 +69,8 @@ ENGINE: Final = "ostraka-engine"
 VERSION: Final = "ostraka-version"
 """The metadata there with Ostraka's own version. The reply has the version of etcd's API."""
 
+MIRROR_STATUS: Final = "/ostraka.v1.Mirror/Status"
+MIRROR_STEP: Final = "/ostraka.v1.Mirror/Step"
+
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"
 SIGNED_WATCH: Final = "/ostraka.v1.Signed/Watch"

@@ -121,14 +121,17 @@ def _restore_changes(table: Table, commit: Callable[[], None], file: BboltFile, 
         revision, pair = change.revision, change.pair
         if not pair.key:
             continue
-        if change.is_deletion:
-            new = KeyValue(pair.key, 0, revision, 0, b"")
-        else:
-            new = KeyValue(pair.key, pair.create_revision, revision, pair.version, pair.value, pair.lease)
-        mvcc.append_change(table, new, change.sub)
+        mvcc.append_change(table, stored_pair(pair, revision, change.is_deletion), change.sub)
         part.count(len(pair.value))
     commit()
     return revision
+
+
+def stored_pair(pair: etcd.KeyValue, revision: int, is_deletion: bool) -> KeyValue:
+    """A change of etcd, as the history stores it."""
+    if is_deletion:
+        return KeyValue(pair.key, 0, revision, 0, b"")
+    return KeyValue(pair.key, pair.create_revision, revision, pair.version, pair.value, pair.lease)
 
 
 def _restore_leases(table: Table, commit: Callable[[], None], file: BboltFile, rows: Iterator[Row]) -> int:

@@ -46,9 +46,16 @@ def user_rows(state: AuthState) -> list[Row]:
 
 def restore_users(state: AuthState, file: BboltFile, auth: list[Row], roles: list[Row], users: list[Row]) -> None:
     """Write the content of the three buckets to an empty state. Raises Corruption."""
+    state.restore(*read_users(file, auth, roles, users))
+
+
+def read_users(
+    file: BboltFile, auth: list[Row], roles: list[Row], users: list[Row]
+) -> tuple[list[User], list[Role], bool, int]:
+    """The content of the three buckets, as the arguments of `AuthState.restore`. Raises Corruption."""
     settings = dict(auth)
     try:
-        state.restore(
+        return (
             [_user(etcd.User.FromString(value)) for _, value in users],
             [_role(etcd.Role.FromString(value)) for _, value in roles],
             settings.get(ENABLED) == b"\x01",

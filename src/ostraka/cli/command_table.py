@@ -158,6 +158,18 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         + OPTIONS,
         runner="commands.admin.snapshot.run",
     ),
+    "mirror": Group(
+        "move in from a running etcd, or keep a standby of another cluster",
+        {
+            "follow": Command(
+                "commands.admin.mirror.follow", "copy a source into a new cluster, and follow its changes"
+            ),
+            "status": Command("commands.admin.mirror.status", "show the phase of a mirror, and its lag"),
+            "switch": Command("commands.admin.mirror.switch", "stop the source's writes, and open the mirror"),
+            "finish": Command("commands.admin.mirror.finish", "let copied leases expire, once the source is shut down"),
+            "failover": Command("commands.admin.mirror.failover", "open a mirror whose source is lost"),
+        },
+    ),
     "recover": Command(
         "commands.admin.recover.recover", "continue a cluster that has lost its majority, from the data that survives"
     ),

@@ -162,7 +162,7 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
     escaped = default.replace("%", "%%")  # argparse formats the help text with %.
     parser.add_argument(
         "--endpoints",
-        type=_endpoints,
+        type=endpoint_list,
         default=default,
         help=f"comma-separated host:port or unix://path of the members; default: ${ENDPOINTS_VARIABLE}, or "
         f"{DEFAULT_ENDPOINTS}; now {escaped}. https:// before an endpoint: use TLS",
@@ -171,7 +171,7 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
     parser.add_argument("--hex", action="store_true", help="print keys and values as hexadecimal digits")
     parser.add_argument(
         "--timeout",
-        type=_seconds,
+        type=positive_seconds,
         default=DEFAULT_TIMEOUT,
         metavar="SECONDS",
         help="maximum time to wait for the reply; default: 5",
@@ -257,7 +257,8 @@ def _keyspace(text: str) -> str:
     return text
 
 
-def _seconds(text: str) -> float:
+def positive_seconds(text: str) -> float:
+    """Parse a positive number of seconds."""
     try:
         found = float(text)
     except ValueError:
@@ -267,7 +268,8 @@ def _seconds(text: str) -> float:
     return found
 
 
-def _endpoints(text: str) -> list[str]:
+def endpoint_list(text: str) -> list[str]:
+    """Parse endpoints with commas between them."""
     endpoints = [part.strip() for part in text.split(",") if part.strip()]
     try:
         for endpoint in endpoints:

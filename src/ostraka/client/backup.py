@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -33,40 +34,45 @@ async def save_backup(calls: Calls, path: str | os.PathLike[str]) -> int:
     The file is written under a temporary name, and renamed when it is complete and durable. An existing file is
     replaced. Raises OstrakaError, OSError.
     """
-    file = Path(path)
+    with WholeFile(Path(path)) as new:
+        trailers = await download_backup(calls, new.file)
+        if missing := trailers.get(LEFT_OUT):
+            log.warning(
+                "%s lacks the sharded keyspaces %s: save each with ostraka snapshot save --keyspace NAME", path, missing
+            )
+        if missing := trailers.get(LEFT_OUT_BUCKETS):
+            log.warning("%s lacks the buckets %s: save each with ostraka bucket save NAME FILE", path, missing)
+        return await asyncio.to_thread(new.finish)
+
+
+async def download_backup(calls: Calls, file: BinaryIO) -> Mapping[str, str]:
+    """Write a backup to an empty file, and return the server's metadata after it. Raises OstrakaError, OSError."""
     tokens = Tokens(calls, SNAPSHOT)
     while True:
         deadline = calls.loop.time() + calls.timeout
         token = await tokens.next(deadline)
         try:
-            return await _save(calls, file, await calls.endpoints.next(calls.loop, deadline), token)
+            return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), token)
         except Refused as error:
-            if not tokens.renew(error):
+            if not tokens.renew(error):  # A token is refused before any data is sent.
                 raise explain(error, calls.login, SNAPSHOT, None) from None
 
 
-async def _save(calls: Calls, path: Path, endpoint: Endpoint, token: Metadata) -> int:
+async def _download(calls: Calls, file: BinaryIO, endpoint: Endpoint, token: Metadata) -> Mapping[str, str]:
     assert endpoint.channel is not None, "`next` returns connected endpoints"
-    with WholeFile(path) as new:
-        receiver = _Receiver(new.file, calls.loop.create_future())
-        call = endpoint.channel.stream(SNAPSHOT, receiver, token)
-        call.send(etcd.SnapshotRequest().SerializeToString())
-        call.half_close()
-        try:
-            outcome = await receiver.outcome
-        finally:
-            call.cancel()
-        if outcome.status != Status.OK:
-            raise error_of(endpoint.name, outcome, writes=False)
-        if not receiver.is_intact():
-            raise NotExecuted(f"{endpoint.name}: the backup was damaged in transit, and is not saved: try again")
-        if missing := outcome.trailers.get(LEFT_OUT):
-            log.warning(
-                "%s lacks the sharded keyspaces %s: save each with ostraka snapshot save --keyspace NAME", path, missing
-            )
-        if missing := outcome.trailers.get(LEFT_OUT_BUCKETS):
-            log.warning("%s lacks the buckets %s: save each with ostraka bucket save NAME FILE", path, missing)
-        return await asyncio.to_thread(new.finish)
+    receiver = _Receiver(file, calls.loop.create_future())
+    call = endpoint.channel.stream(SNAPSHOT, receiver, token)
+    call.send(etcd.SnapshotRequest().SerializeToString())
+    call.half_close()
+    try:
+        outcome = await receiver.outcome
+    finally:
+        call.cancel()
+    if outcome.status != Status.OK:
+        raise error_of(endpoint.name, outcome, writes=False)
+    if not receiver.is_intact():
+        raise NotExecuted(f"{endpoint.name}: the backup was damaged in transit, and is not saved: try again")
+    return outcome.trailers
 
 
 class _Receiver:

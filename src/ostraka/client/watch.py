@@ -15,12 +15,14 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Generator
+from contextlib import suppress
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 import msgspec
 
 from ostraka.api import etcd
+from ostraka.api.services import MIRROR_STATUS
 from ostraka.client import results
 from ostraka.client.connections.calls import Calls, StreamCall
 from ostraka.client.connections.login import Tokens, explain
@@ -30,6 +32,7 @@ from ostraka.client.results import KeyValue
 from ostraka.errors import (
     EventsLost,
     NotExecuted,
+    NotSupported,
     OstrakaError,
     Refused,
     Unavailable,
@@ -119,7 +122,7 @@ class AsyncWatch(Generic[Item]):
         self._next: int = request.start_revision  # The next revision to receive; 0: the server's next one.
         self._cluster = 0  # The cluster's id; 0: not known yet.
         self._ready: deque[Event | Bookmark | EventsLost] = deque()  # Items that were received, but not returned yet.
-        self._stream: _Stream | None = None
+        self._stream: ResponseStream | None = None
         self._begun = False  # True once the watch was created. From then on, it retries without limit.
         self._beginning: asyncio.Task[None] | None = None
         self._closed = False
@@ -222,15 +225,25 @@ class AsyncWatch(Generic[Item]):
             message = etcd.WatchRequest(progress_request=etcd.WatchProgressRequest())
             self._stream.call.send(message.SerializeToString())
 
-    async def _receive(self, stream: _Stream) -> None:
+    async def _receive(self, stream: ResponseStream) -> None:
         """Wait for the server's next message. Raises the error that ended the stream."""
         message = await stream.next()
         if message is not None:
-            self._on_response(stream, etcd.WatchResponse.FromString(message))
+            response = etcd.WatchResponse.FromString(message)
+            if response.created and self._cluster not in (0, response.header.cluster_id):
+                await self._accept_mirror()
+            self._on_response(stream, response)
         elif not self._closed:
             self._stream = None
             assert stream.outcome is not None, "the stream has ended"
             raise error_of(stream.endpoint, stream.outcome, writes=False)
+
+    async def _accept_mirror(self) -> None:
+        """Continue in another cluster if that is a mirror of the previous one, since it has the same revisions."""
+        with suppress(NotSupported):
+            status = await self._calls.unary(MIRROR_STATUS, etcd.MirrorStatusRequest(), writes=False)
+            if status.source == self._cluster:
+                self._cluster = status.header.cluster_id
 
     async def _open(self, timeout: float | None) -> None:
         """Create the watch, with retries on all endpoints. `timeout`: seconds; None: no limit."""
@@ -259,7 +272,7 @@ class AsyncWatch(Generic[Item]):
         until = until if deadline is None else min(until, deadline)
         token = await self._tokens.next(until)
         endpoint = await self._calls.for_stream(until)
-        stream = _Stream(endpoint.name, loop)
+        stream = ResponseStream(endpoint.name, loop)
         stream.call = endpoint.stream(WATCH, stream, token)
         self._request.start_revision = self._next
         stream.call.send(etcd.WatchRequest(create_request=self._request).SerializeToString())
@@ -276,7 +289,7 @@ class AsyncWatch(Generic[Item]):
                 self._stream = None
                 stream.close()
 
-    def _on_response(self, stream: _Stream, response: Any) -> None:
+    def _on_response(self, stream: ResponseStream, response: Any) -> None:
         """Handle a response of the server."""
         revision = response.header.revision
         if self._cluster and response.header.cluster_id != self._cluster:
@@ -298,7 +311,7 @@ class AsyncWatch(Generic[Item]):
             if response.watch_id != -1:
                 self._next = max(self._next, revision + 1)
 
-    def _on_canceled(self, stream: _Stream, response: Any) -> None:
+    def _on_canceled(self, stream: ResponseStream, response: Any) -> None:
         self._stream = None
         stream.close()
         if response.compact_revision:
@@ -325,7 +338,7 @@ def _event(message: Any) -> Event:
     return Event(EventKind(message.type), results.key_value(message.kv), previous)
 
 
-class _Stream:
+class ResponseStream:
     """A stream with its unread messages. It has no reference to the watch, so that an unused watch can be collected."""
 
     call: StreamCall
@@ -339,6 +352,11 @@ class _Stream:
         self._size = 0  # The total size of the messages, in bytes.
         self._paused = False
         self._waiter: asyncio.Future[None] | None = None
+
+    @property
+    def has_messages(self) -> bool:
+        """True if `next` returns a message at once."""
+        return bool(self._messages)
 
     async def next(self) -> bytes | None:
         """The next message; None after the end."""

@@ -496,8 +496,17 @@ class ReserveKeys(Command, frozen=True, tag=82):
     writes: tuple[bytes, ...]
 
 
+class MirrorStep(Command, frozen=True, tag=110):
+    """Execute a step of the process that copies another cluster into this one: see mirror.proto. Since version 12."""
+
+    copier: Unsigned
+    number: Unsigned
+    action: bytes
+    more: bool = False
+
+
 _KeyClientCommand = Put | Range | DeleteRange | Txn | Compact | LeaseGrant | LeaseRevoke | LeaseTimeToLive
-ClientCommand = _KeyClientCommand | CommitTransaction | ReserveKeys | AuthCommand | InKeyspace
+ClientCommand = _KeyClientCommand | CommitTransaction | ReserveKeys | AuthCommand | InKeyspace | MirrorStep
 """A command that needs permissions while auth is enabled."""
 
 
@@ -1019,6 +1028,7 @@ decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
     | ClusterVersion
     | AuthCommand
     | InKeyspace
+    | MirrorStep
     | _TokenCommand
     | _CheckCommand
     | ForUser

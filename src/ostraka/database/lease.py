@@ -31,6 +31,9 @@ from ostraka.model.machine import Table
 MAX_TTL: Final = 9_000_000_000
 """The longest TTL in seconds, as in etcd. It keeps deadlines, in nanoseconds, below 2^63."""
 
+HELD: Final[ClusterTime] = (1 << 63) - 1
+"""The deadline of a lease that a mirror has copied. Its owner may still renew it at the source."""
+
 MAX_HEAP_CHECKS = 1000
 """Maximum number of heap entries that one search for due leases reads, at a microsecond each."""
 
@@ -147,10 +150,23 @@ class Leases:
         known = self._by_id.get(lease)
         if known is None:
             return 0
+        if known.deadline == HELD:
+            heapq.heappush(self._heap, (now + known.ttl * SECOND, lease))
         known.deadline = now + known.ttl * SECOND
         self._table.put(row_key(lease), _encode(known))
         self.renewed += 1
         return known.ttl
+
+    def hold(self, lease: LeaseId, ttl: int) -> None:
+        """Create or replace a lease that does not expire before its first renewal."""
+        held = self._by_id[lease] = Lease(min(max(ttl, 1), MAX_TTL), HELD)
+        self._table.put(row_key(lease), _encode(held))
+
+    def release(self, now: ClusterTime) -> None:
+        """Give all held leases a deadline."""
+        for lease, known in self._by_id.items():
+            if known.deadline == HELD:
+                self.renew(lease, now)
 
     def get(self, lease: LeaseId) -> Lease | None:
         return self._by_id.get(lease)

@@ -4,7 +4,7 @@ All state is in the table. An instance caches sessions, leases, users, the row `
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
 `buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zp zq` to `placement`, `zn` to `nodes`, and `z zf zg zt` to
-`state`. Rows that begin with a zero byte belong to the node.
+`state`. Rows that begin with a zero byte belong to the node, and the rows `p` to `mirror`.
 """
 
 from __future__ import annotations
@@ -91,6 +91,7 @@ from ostraka.database.commands import (
     ListNodes,
     ListPlacements,
     MemberVersion,
+    MirrorStep,
     PlacementCommand,
     Publish,
     Put,
@@ -127,6 +128,8 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.digest import StateDigest, TrackedTable
+from ostraka.database.mirror.actions import ReadMirror
+from ostraka.database.mirror.steps import READ_ONLY, MirrorSteps, is_write
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
 from ostraka.database.state import (
@@ -183,11 +186,14 @@ _SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
 _SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (
     *get_args(PlacementCommand),
     DeleteClosedKeyspace,
+    MirrorStep,
     RaiseRevision,
     AddNode,
     UpdateNode,
     SetNodeState,
 )
+_REFUSED_BY_MIRRORS: Final[tuple[type[Command], ...]] = (ForUser, ForServer, LeaseRenew, Calls)
+"""The commands besides those of clients that a closed mirror refuses if they write."""
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
 """Loads an `Application` from this table. The second argument is `byzantine`."""
@@ -224,6 +230,7 @@ class Database:
             LeaseGrant: self._grant,
             LeaseRevoke: self._revoke,
             LeaseTimeToLive: self._time_to_live,
+            MirrorStep: self._mirror_step,
             **dict.fromkeys(get_args(AuthCommand), self._change_auth),
         }
         self._member_commands: Final = self._member_handlers()
@@ -283,6 +290,7 @@ class Database:
         self._sessions, self._digest = Sessions(self._tracked), StateDigest(self._tracked)
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
         self._alarms = Alarms(self._tracked)
+        self._mirror = MirrorSteps(self._tracked, self._state, self._leases, self._auth)
         make = self._make_application
         self._application = None if make is None else make(self._tracked, self._byzantine)
         self._choose_handlers()
@@ -350,6 +358,8 @@ class Database:
                 return written
             case ReadStatus():
                 return self._status()
+            case ReadMirror():
+                return self._mirror.state
             case ReadAuth():
                 return self._auth
             case ReadLastCompaction():
@@ -578,6 +588,21 @@ class Database:
             self._notices.append(command)
         return Done()
 
+    def _mirror_step(self, command: MirrorStep) -> Reply:
+        done = self._mirror.execute(command, self._now, self._alarm_error())
+        if isinstance(done, Failure):
+            return done
+        self._changes += done.changes
+        if done.compact_revision:
+            self._compact(Compact(min(done.compact_revision, self._state.revision)))
+        if done.skips_revisions:
+            self._notices.append(command)
+        self._choose_handlers()
+        return Done()
+
+    def _execute_unless_write(self, execute: Callable[[Any], Reply], command: Command) -> Reply:
+        return READ_ONLY if is_write(command) else execute(command)
+
     def _sweep_on_demand(self, command: Sweep) -> Reply:
         if self._state.sweep_from is not None:
             self._sweep(SWEEP_CHANGES_PER_COMMAND)
@@ -656,7 +681,7 @@ class Database:
                 break
         if (admitted := self._budget.admit(cost)) is not True:
             return admitted or error_messages.RESULTS_OMITTED
-        remaining = max(known.deadline - self._now, 0) // SECOND
+        remaining = known.ttl if known.deadline == lease.HELD else max(known.deadline - self._now, 0) // SECOND
         return LeaseTimeLeft(self._state.revision, remaining, known.ttl, tuple(keys))
 
     def _publish(self, command: Publish) -> Reply:
@@ -736,9 +761,15 @@ class Database:
 
     def _create(self, create: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
         """Create a keyspace or bucket."""
+        if self._mirror.is_closed:
+            return READ_ONLY
+        return self._alarm_error() or self._notify_if_done(create, command)
+
+    def _alarm_error(self) -> Failure | None:
+        """The error for a command that adds data, if an alarm forbids that."""
         if self._alarms.has(AlarmKind.CORRUPT):
             return error_messages.CORRUPT
-        return error_messages.NO_SPACE if self._is_full() else self._notify_if_done(create, command)
+        return error_messages.NO_SPACE if self._is_full() else None
 
     def _notify_if_done(self, execute: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
         """Execute a command about keyspaces or buckets, and pass it to the observers of the log if it has succeeded."""
@@ -807,6 +838,9 @@ class Database:
             self._commands[Calls] = self._refuse_for_space if full else self._refuse_as_corrupt
         if self._auth.enabled:
             self._commands |= dict.fromkeys(clients, partial(self._execute_for, NOBODY))
+        if self._mirror.is_closed:
+            for kind in [*clients, *_REFUSED_BY_MIRRORS]:
+                self._commands[kind] = partial(self._execute_unless_write, self._commands[kind])
         self._auth.unavailable = None
         if is_first_version:  # Older members may not know the newer commands.
             self._commands |= dict.fromkeys(_SINCE_VERSION_11, self._refuse_unknown)

@@ -403,8 +403,16 @@ class AuthState:
 
     # ---- Storage -----------------------------------------------------------------------------------------------------
 
-    def restore(self, users: Iterable[User], roles: Iterable[Role], enabled: bool, revision: int) -> None:
-        """Set the users and roles of an empty state, such as those from a backup."""
+    def restore(self, users: list[User], roles: Iterable[Role], enabled: bool, revision: int) -> None:
+        """Replace all users and roles by those from a backup. Tokens last if their user keeps the password."""
+        passwords = {user.name: user.password for user in users}
+        for user in self.users():
+            self._table.delete(_user_key(user.name))
+            if not enabled or passwords.get(user.name) != user.password:
+                self.tokens.end_all_of(user.name)
+        for role in self.roles():
+            self._table.delete(_role_key(role.name))
+        self._users, self._roles, self._granted = {}, {}, {}
         for user in users:
             self._store_user(user)
         for role in roles:

@@ -47,6 +47,7 @@ NEEDS: Final[dict[str, Need]] = {
         (
             "/etcdserverpb.Cluster/MemberList",
             "/etcdserverpb.Maintenance/Status",
+            "/ostraka.v1.Mirror/Status",
             "/ostraka.v1.Sessions/Register",
             *[f"/ostraka.v1.Transactions/{name}" for name in ("Commit", "Reserve", "Run")],
             "/ostraka.v1.Buckets/List",

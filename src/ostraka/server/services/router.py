@@ -21,6 +21,7 @@ from ostraka.server.services.leases.service import Lease
 from ostraka.server.services.locks.election import Election
 from ostraka.server.services.locks.lock import Lock
 from ostraka.server.services.locks.lock_queue import LockQueue
+from ostraka.server.services.mirror import Mirror
 from ostraka.server.services.monitoring import Monitoring
 from ostraka.server.services.reflection import Reflection
 from ostraka.server.services.sessions import Sessions
@@ -41,7 +42,7 @@ def router_of(member: Member, watch: Watch | None = None) -> Router:
     reservations = Reservations(member.host.clock)
     member.group.notice_observers.append(reservations.applied)
     keys = (KV(member, reservations), Transactions(member, reservations))
-    data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member))
+    data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member), Mirror(member))
     waiting = (KeyspaceWatches(watch), Signed(member, watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
     for service in (*data, *waiting, *cluster, Health(member), Monitoring(member), Reflection()):

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ostraka.database.commands import LeaseId, LeaseRenew, LeaseRenewed, decode_reply, encode
-from ostraka.errors import OstrakaError, Overloaded
+from ostraka.database.commands import Failure, LeaseId, LeaseRenew, LeaseRenewed, decode_reply, encode
+from ostraka.errors import OstrakaError, Outdated, Overloaded
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -74,6 +74,9 @@ class LeaseRenewals:
             self._failed(asked, error)
             return
         done = decode_reply(reply)
+        if isinstance(done, Failure):  # A mirror, which may be about to open.
+            self._failed(asked, Outdated(done.message.removeprefix("ostraka: ")))
+            return
         assert isinstance(done, LeaseRenewed), f"the machine answered a renewal with {done}"
         if self._next_batch:
             self._propose()

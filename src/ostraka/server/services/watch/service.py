@@ -26,6 +26,7 @@ from ostraka.database.commands import (
     DatabaseStatus,
     HistoryPage,
     KeyValue,
+    MirrorStep,
     RaiseRevision,
     Range,
     RangeDone,
@@ -120,14 +121,14 @@ class Watch:
         self.watchers.replace_state(self._revision())
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if outcome.changes:
+        if outcome.notices and any(isinstance(each, RaiseRevision | MirrorStep) for each in outcome.notices):
+            self._installed()  # Revisions were skipped.
+        elif outcome.changes:
             try:
                 self.watchers.add_changes(outcome.changes)
             except Exception as error:  # noqa: BLE001
                 self._abort_streams(error)
             self.schedule()
-        if outcome.notices and any(isinstance(each, RaiseRevision) for each in outcome.notices):
-            self._installed()  # The revision has risen without a change.
 
     def _installed(self) -> None:
         self.watchers.replace_state(self._revision())

@@ -1,0 +1,203 @@
+"""`ostraka mirror`: copies a running etcd or Ostraka into a new cluster, and switches to that."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from typing import Any, Final
+
+from ostraka.backup.revisions import next_revision
+from ostraka.cli.connection import complete_login, complete_tls, tls_of
+from ostraka.cli.printing import print_as
+from ostraka.cli.request import DONE, NOT_DONE, command_parser, endpoint_list, positive_seconds, print_error
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.endpoints import Endpoints
+from ostraka.client.connections.login import Login
+from ostraka.database.mirror.actions import CLOSED, FailOver, Finish, Phase
+from ostraka.errors import OstrakaError
+from ostraka.mirror.clusters import Source, Target
+from ostraka.mirror.copier import Copier
+from ostraka.mirror.switch import Switchover
+from ostraka.text import printable
+
+PROGRESS_INTERVAL: Final = 5.0  # Seconds between two lines about the lag.
+INTERRUPTED: Final = 130  # The exit code after a signal.
+
+_PHASES: Final = {
+    Phase.NONE: "this cluster is no mirror",
+    Phase.LOADING: "loading: at revision {revision}, {revisions_behind} behind the source",
+    Phase.FOLLOWING: "following: at revision {revision}, {revisions_behind} behind the source",
+    Phase.SWITCHED: "switched: the mirror accepts writes, at revision {revision}. Move the clients, shut the source "
+    "down, and run `ostraka mirror finish`",
+    Phase.FINISHED: "finished: this is an ordinary cluster, at revision {revision}",
+    Phase.FAILED_OVER: "failed over: this is an ordinary cluster, at revision {revision}. Never start its source again",
+}
+
+
+def follow(arguments: Sequence[str]) -> int:
+    """Run `ostraka mirror follow`. Returns the exit code."""
+    parser = _copier_parser(
+        "follow",
+        "Copy the source into the new cluster at --endpoints, and follow its changes until the switch. The new cluster "
+        "refuses other writes meanwhile. After an interruption, run the command again.",
+    )
+    return _run_copier(parser, parser.parse_args(arguments), Copier.follow)
+
+
+def switch(arguments: Sequence[str]) -> int:
+    """Run `ostraka mirror switch`. Returns the exit code."""
+    parser = _copier_parser(
+        "switch", "Compare the source with its mirror at --endpoints, stop the source's writes, and open the mirror."
+    )
+    parser.add_argument(
+        "--max-pause",
+        type=positive_seconds,
+        default=5.0,
+        metavar="SECONDS",
+        help="time without writes after which the switch is undone; default: 5",
+    )
+    options = parser.parse_args(arguments)
+    return _run_copier(parser, options, lambda copier: Switchover(copier, options.max_pause).run())
+
+
+def status(arguments: Sequence[str]) -> int:
+    """Run `ostraka mirror status`. Returns the exit code."""
+    parser = command_parser("mirror status", "Show the phase of a mirror, and its lag.")
+    return _run(parser.parse_args(arguments), Target.read_status)
+
+
+def finish(arguments: Sequence[str]) -> int:
+    """Run `ostraka mirror finish`. Returns the exit code."""
+    parser = command_parser("mirror finish", "Let all copied leases expire again. First shut the source down.")
+    return _run(parser.parse_args(arguments), lambda target: target.begin(Finish()))
+
+
+def failover(arguments: Sequence[str]) -> int:
+    """Run `ostraka mirror failover`. Returns the exit code."""
+    parser = command_parser(
+        "mirror failover",
+        "Open a mirror whose source is lost. Changes that were not copied are lost, and clients must read their keys "
+        "again. This can't be undone.",
+    )
+    parser.add_argument(
+        "--source-is-down", action="store_true", required=True, help="confirm that the source will never serve again"
+    )
+
+    async def fail_over(target: Target) -> None:
+        _report(_line(await target.read_status()))
+        await target.begin(FailOver(next_revision(max(target.revision, target.status.source_revision))))
+
+    return _run(parser.parse_args(arguments), fail_over)
+
+
+def _copier_parser(name: str, description: str) -> argparse.ArgumentParser:
+    parser = command_parser(f"mirror {name}", description)
+    group = parser.add_argument_group("the source")
+    group.add_argument(
+        "--from", dest="source", type=endpoint_list, required=True, metavar="ENDPOINTS", help="as --endpoints"
+    )
+    for option in ("cacert", "cert", "key"):
+        group.add_argument(f"--from-{option}", metavar="FILE", help=f"as --{option}")
+    group.add_argument(
+        "--from-user", metavar="NAME[:PASSWORD]", help="default: as --user; the password can be $OSTRAKA_FROM_PASSWORD"
+    )
+    return parser
+
+
+def _source_options(parser: argparse.ArgumentParser, options: argparse.Namespace) -> argparse.Namespace:
+    """The options for the source, under the names of those for the mirror."""
+    if options.from_key and not options.from_cert:
+        parser.error("--from-key needs --from-cert, the certificate that belongs to the key")
+    source = argparse.Namespace(**vars(options))
+    source.endpoints, source.insecure_transport, source.insecure_skip_tls_verify = options.source, None, False
+    source.cacert, source.cert, source.cert_key = options.from_cacert, options.from_cert, options.from_key
+    complete_tls(parser, source)
+    if options.from_user:
+        source.user, source.auth_jwt_token = options.from_user, None
+        source.password = os.environ.get("OSTRAKA_FROM_PASSWORD")
+        complete_login(parser, source)
+    return source
+
+
+def _connect(options: argparse.Namespace, opened: AsyncExitStack) -> Calls:
+    user, token = options.user or "", options.auth_jwt_token or ""
+    login = Login(user, options.password or "", token) if user or token else None
+    tls = tls_of(options) if options.cacert or options.cert or options.insecure_skip_tls_verify else None
+    calls = Calls(Endpoints(options.endpoints, tls), options.timeout, lambda: None, login)
+    opened.push_async_callback(calls.close)
+    return calls
+
+
+def _run_copier(
+    parser: argparse.ArgumentParser, options: argparse.Namespace, work: Callable[[Copier], Awaitable[None]]
+) -> int:
+    source = _source_options(parser, options)
+
+    async def copy(target: Target) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a coroutine runs in a task"
+        for number in (signal.SIGTERM, signal.SIGHUP):  # Like Ctrl-C, they undo a switch.
+            if signal.getsignal(number) != signal.SIG_IGN:
+                target.calls.loop.add_signal_handler(number, task.cancel)
+        target.calls.in_background(_show_progress(target))
+        async with AsyncExitStack() as opened:
+            await work(Copier(Source(_connect(source, opened)), target, _report))
+
+    return _run(options, copy)
+
+
+def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) -> int:
+    """Do the work, and print the mirror's status after it. Returns the exit code."""
+
+    async def run() -> Any:
+        async with AsyncExitStack() as opened:
+            await work(target := Target(_connect(options, opened)))
+            return target.status
+
+    try:
+        reply = asyncio.run(run())
+    except OstrakaError as error:
+        return print_error(error)
+    except OSError as error:
+        _report(f"ostraka: the source's snapshot can't be stored: {error}; set $TMPDIR to a directory with room for it")
+        return NOT_DONE
+    except asyncio.CancelledError:
+        return INTERRUPTED
+    facts = _facts(reply)
+    columns = [name.replace("_", " ").upper() for name in facts]
+    print_as(options.output, [_line(reply)], columns, [list(facts.values())], facts)
+    return DONE
+
+
+async def _show_progress(target: Target) -> None:
+    while True:
+        await asyncio.sleep(PROGRESS_INTERVAL)
+        if target.status.phase in CLOSED:
+            _report(_line(target.status))
+
+
+def _facts(reply: Any) -> dict[str, Any]:
+    has_lag = reply.complete_at and reply.phase in CLOSED
+    return {
+        "phase": Phase(reply.phase).name.lower(),
+        "source": f"{reply.source:x}",
+        "revision": reply.header.revision,
+        "revisions_behind": max(reply.source_revision - reply.header.revision, 0),
+        "lag_seconds": round(max(time.time() - reply.complete_at / 1000, 0), 1) if has_lag else None,
+    }
+
+
+def _line(reply: Any) -> str:
+    facts = _facts(reply)
+    lag = "" if facts["lag_seconds"] is None else f"; it has all changes that are older than {facts['lag_seconds']} s"
+    return _PHASES[reply.phase].format(**facts) + lag
+
+
+def _report(line: str) -> None:
+    print(printable(line), file=sys.stderr, flush=True)

@@ -1,0 +1,133 @@
+"""The actions that a copier sends in `MirrorStep` commands, and the state of a mirror. Both are replicated formats."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import IntEnum
+from typing import Annotated, Final
+
+import msgspec
+
+from ostraka.database.access.users import Role, User
+from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue, LeaseId, Unsigned
+
+MAX_ACTION_BYTES: Final = 256 << 20
+"""Maximum size of an action, and so of one revision's changes. Each member decodes it at once."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=MAX_RAISED_REVISION)]
+
+
+class Phase(IntEnum):
+    """The phases of a mirror: see mirror.proto."""
+
+    NONE = 0
+    LOADING = 1
+    FOLLOWING = 2
+    SWITCHED = 3
+    FINISHED = 4
+    FAILED_OVER = 5
+
+
+CLOSED: Final = (Phase.LOADING, Phase.FOLLOWING)
+"""The phases in which only the copier can write."""
+OPEN: Final = (Phase.SWITCHED, Phase.FINISHED, Phase.FAILED_OVER)
+
+
+class MirrorState(msgspec.Struct, array_like=True):
+    """The progress of a mirror. mirror.proto explains the fields."""
+
+    phase: Phase = Phase.NONE
+    source: int = 0
+    first_copier: int = 0
+    epoch: int = 0
+    copier: int = 0
+    number: int = 0
+    last_key: bytes = b""
+    source_revision: int = 0
+    complete_at: int = 0
+    stored_bytes: int = 0  # The size of the parts of an incomplete action.
+
+
+class ReadMirror(msgspec.Struct, frozen=True, gc=False):
+    """Read the mirror's progress. Answer: the live `MirrorState`, which must not be changed."""
+
+
+class Action(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A change of a mirror."""
+
+
+class Claim(Action, frozen=True, tag=1):
+    """Begin the next epoch, which ends the previous copier's work. The first one makes a new cluster a mirror."""
+
+    source: Unsigned
+    epoch: Number
+
+
+class Load(Action, frozen=True, tag=2):
+    """Append whole revisions of a snapshot. Its history has gaps up to `compact_revision`."""
+
+    pairs: list[KeyValue]
+    compact_revision: Number
+
+
+class Loaded(Action, frozen=True, tag=3):
+    """End the load of a snapshot with these revisions."""
+
+    revision: Number
+    compact_revision: Number
+
+
+class Append(Action, frozen=True, tag=4):
+    """Append the next whole revisions."""
+
+    pairs: list[KeyValue]
+
+
+class SetLeases(Action, frozen=True, tag=5):
+    """Create leases, or set their TTLs. Remove those ended leases that have no keys any more."""
+
+    ttls: list[tuple[LeaseId, Number]]
+    ended: list[LeaseId]
+
+
+class SetUsers(Action, frozen=True, tag=6):
+    """Replace all users and roles, unless these are older."""
+
+    users: list[User]
+    roles: list[Role]
+    enabled: bool
+    revision: Number
+
+
+class CompactHistory(Action, frozen=True, tag=7):
+    """Compact the history, as the source has done."""
+
+    revision: Number
+
+
+class ReportLag(Action, frozen=True, tag=8):
+    """Store the lag. It also shows waiting copiers that this one is alive."""
+
+    source_revision: Number
+    complete_at: Number
+
+
+class Switch(Action, frozen=True, tag=9):
+    """Accept writes, if the mirror is at this revision."""
+
+    revision: Number
+
+
+class Finish(Action, frozen=True, tag=10):
+    """Let all leases expire again after a switch. It needs no epoch."""
+
+
+class FailOver(Action, frozen=True, tag=11):
+    """Accept writes without the source, and continue at this revision as after a restore. It needs no epoch."""
+
+    revision: Number
+
+
+decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
+    Claim | Load | Loaded | Append | SetLeases | SetUsers | CompactHistory | ReportLag | Switch | Finish | FailOver
+).decode

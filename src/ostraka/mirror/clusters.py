@@ -1,0 +1,211 @@
+"""The calls of a copier to its two clusters: the source, and the mirror."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
+from ostraka.backup.restore import stored_pair
+from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
+from ostraka.client.connections.login import Tokens
+from ostraka.client.connections.outcomes import error_of
+from ostraka.client.kv import RANGE
+from ostraka.client.watch import WATCH, EventKind, ResponseStream
+from ostraka.database.commands import KeyValue, encode
+from ostraka.database.mirror.actions import Action
+from ostraka.database.mvcc import OPEN_END
+from ostraka.errors import Compacted, NotExecuted, NotSupported, Refused, TooLarge
+
+FIRST_KEY: Final = b"\0"
+PART_BYTES: Final = 512 << 10  # Maximum size of one step, unless the mirror accepts less.
+MIN_PART_BYTES: Final = 256
+MAX_PAGE_KEYS: Final = 2000
+PAGE_BYTES: Final = 2 << 20  # A page of keys that is smaller is followed by a longer one.
+MAX_PARALLEL_CALLS: Final = 200
+
+_ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
+
+
+class Side:
+    """One of the two clusters. All methods raise OstrakaError."""
+
+    def __init__(self, calls: Calls) -> None:
+        self.calls: Final = calls
+        self.cluster = 0  # The id that all replies must have; 0: that of the first reply.
+
+    def _checked(self, reply: Any) -> Any:
+        found = reply.header.cluster_id
+        self.cluster = self.cluster or found
+        if found and found != self.cluster:
+            names = ",".join(each.name for each in self.calls.endpoints.each)
+            raise Refused(f"{names} leads to the cluster {found:x}, not to {self.cluster:x}: check the endpoints")
+        return reply
+
+    async def read(self, path: str, request: Any) -> Any:
+        return self._checked(await self.calls.unary(path, request, writes=False))
+
+    async def range(self, key: bytes = FIRST_KEY, **fields: Any) -> Any:
+        metadata = UNCOUNTED if "limit" in fields else ()
+        request = etcd.RangeRequest(key=key, **fields)
+        return self._checked(await self.calls.unary(RANGE, request, writes=False, metadata=metadata))
+
+    async def read_revision(self) -> int:
+        return int((await self.range()).header.revision)
+
+    async def lease_ids(self) -> set[int]:
+        """All leases. An etcd member lists them even if it lags behind, so it must answer a linearizable read first."""
+        current = set()
+        while True:
+            current |= {(await self.range()).header.member_id for _ in self.calls.endpoints.each}
+            reply = await self.read("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest())
+            if reply.header.member_id in current:
+                return {each.ID for each in reply.leases}
+
+    async def auth_version(self) -> tuple[int, bool]:
+        """The auth revision, and True if a login is required. The pair rises with each change of users or roles."""
+        reply = await self.read("/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest())
+        return max(reply.authRevision, 1), reply.enabled
+
+
+class Source(Side):
+    """The cluster that is copied: etcd, or Ostraka."""
+
+    async def is_compacted(self, revision: int) -> bool:
+        try:
+            await self.range(revision=revision)
+        except Compacted:
+            return True
+        return False
+
+    async def ttls(self, leases: Iterable[int]) -> list[tuple[int, int]]:
+        """Those of these leases that still exist, with their granted TTLs."""
+        requests = [etcd.LeaseTimeToLiveRequest(ID=each) for each in sorted(leases)]
+        found = []
+        for start in range(0, len(requests), MAX_PARALLEL_CALLS):
+            part = requests[start : start + MAX_PARALLEL_CALLS]
+            replies = await asyncio.gather(*[self.read("/etcdserverpb.Lease/LeaseTimeToLive", each) for each in part])
+            found += [(each.ID, each.grantedTTL) for each in replies if each.grantedTTL or each.TTL != -1]
+        return found
+
+    async def alarms(self) -> set[int]:
+        """The member ids of all alarms CORRUPT."""
+        reply = await self.read(_ALARM, etcd.AlarmRequest(action="GET", alarm="CORRUPT"))
+        return {each.memberID for each in reply.alarms}
+
+    async def set_alarm(self, member: int, raised: bool) -> None:
+        request = etcd.AlarmRequest(action="ACTIVATE" if raised else "DEACTIVATE", memberID=member, alarm="CORRUPT")
+        self._checked(await self.calls.unary(_ALARM, request, repeatable=True))
+
+    async def left_out(self) -> list[str]:
+        """The names of the sharded keyspaces and buckets, which a mirror does not copy."""
+        try:
+            sharded = await self.read("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest())
+            buckets = await self.read("/ostraka.v1.Buckets/List", etcd.BucketListRequest())
+        except NotSupported:
+            return []
+        return [each.name for each in (*sharded.keyspaces, *buckets.buckets)]
+
+    async def changes(self, after: int) -> AsyncGenerator[list[KeyValue]]:
+        """All changes after this revision, in whole revisions.
+
+        Unlike a client's watch, it ends with its connection: the next one may lead to a restored cluster.
+        """
+        calls = self.calls
+        deadline = calls.loop.time() + calls.timeout
+        token = await Tokens(calls, WATCH).next(deadline)
+        endpoint = await calls.for_stream(deadline)
+        stream = ResponseStream(endpoint.name, calls.loop)
+        stream.call = endpoint.stream(WATCH, stream, token)
+        # It begins one revision early: etcd before 3.5.16 omits the deletions of a compacted first revision.
+        create = etcd.WatchCreateRequest(key=FIRST_KEY, range_end=OPEN_END, start_revision=after, fragment=True)
+        stream.call.send(etcd.WatchRequest(create_request=create).SerializeToString())
+        pairs: list[KeyValue] = []
+        try:
+            while (message := await stream.next()) is not None:
+                response = self._checked(etcd.WatchResponse.FromString(message))
+                if response.canceled:
+                    raise NotExecuted(f"{endpoint.name} has ended the watch: {response.cancel_reason or 'compacted'}")
+                pairs += [
+                    stored_pair(each.kv, each.kv.mod_revision, each.type == EventKind.DELETE)
+                    for each in response.events
+                    if each.kv.mod_revision > after
+                ]
+                if pairs and not (response.fragment or stream.has_messages):
+                    yield pairs
+                    pairs = []
+                elif response.fragment and pairs and pairs[0].mod_revision < (last := pairs[-1].mod_revision):
+                    yield [each for each in pairs if each.mod_revision < last]
+                    pairs = [each for each in pairs if each.mod_revision == last]
+            assert stream.outcome is not None, "the stream has ended"
+            raise NotExecuted(f"the watch has ended: {error_of(endpoint.name, stream.outcome, writes=False)}")
+        finally:
+            stream.close()
+
+
+class Target(Side):
+    """The mirror."""
+
+    def __init__(self, calls: Calls) -> None:
+        super().__init__(calls)
+        self.status: Any = etcd.MirrorStatus()  # The last one that was received.
+        self.copier = 0
+        self._number = 0  # The number of the next step.
+        self._part_bytes = PART_BYTES
+        self._sending: Final = asyncio.Lock()
+        self._is_interrupted = False  # True if an action was sent, but not confirmed.
+
+    @property
+    def revision(self) -> int:
+        return int(self.status.header.revision)
+
+    async def read_status(self) -> Any:
+        try:
+            self.status = await self.read(MIRROR_STATUS, etcd.MirrorStatusRequest())
+        except NotSupported as error:
+            raise NotSupported(f"{error}: --endpoints must name the new Ostraka cluster") from None
+        return self.status
+
+    async def begin(self, action: Action) -> None:
+        """Send an action as the first step of a new copier."""
+        self.copier, self._number, self._is_interrupted = secrets.getrandbits(64), 0, False
+        await self.send(action)
+
+    async def send(self, action: Action) -> None:
+        """Send an action, in as many steps as it needs. After an error, only `begin` continues."""
+        data = memoryview(encode(action))
+        async with self._sending:
+            if self._is_interrupted:  # The mirror might take the next step for a repetition, or for another part.
+                raise NotExecuted("an earlier step was not confirmed")
+            self._is_interrupted = True
+            while data:
+                part, rest = bytes(data[: self._part_bytes]), data[self._part_bytes :]
+                step = etcd.MirrorStepRequest(copier=self.copier, number=self._number, action=part, more=bool(rest))
+                try:
+                    self.status = self._checked(await self.calls.unary(MIRROR_STEP, step, repeatable=True))
+                except TooLarge:
+                    if len(part) < MIN_PART_BYTES:
+                        raise
+                    self._part_bytes = len(part) // 2
+                else:
+                    data, self._number = rest, self._number + 1
+            self._is_interrupted = False
+
+    async def pages(self) -> AsyncGenerator[tuple[bytes, bytes, Any]]:
+        """All keys in pages, each at the revision of its moment: the start and end of its range, and the reply."""
+        start, limit = FIRST_KEY, 1
+        while True:
+            try:
+                page = await self.range(start, range_end=OPEN_END, limit=limit)
+            except Refused:  # The values may be much larger than those of the previous page.
+                if limit == 1:
+                    raise
+                limit = 1
+                continue
+            end = page.kvs[-1].key + b"\0" if page.more else OPEN_END
+            yield start, end, page
+            if not page.more:
+                return
+            start, limit = end, min(2 * limit, MAX_PAGE_KEYS) if page.ByteSize() < PAGE_BYTES else max(limit // 2, 1)

@@ -1,0 +1,232 @@
+"""The copier: it claims an epoch of the mirror, loads a snapshot if necessary, and follows the source.
+
+Any error ends the epoch. The next one begins with the mirror's state alone, as after a crash.
+
+Evidence: tests/mirror/test_copier.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextlib import aclosing
+from typing import Any, Final
+
+from ostraka.client.connections.outcomes import is_temporary
+from ostraka.database.mirror.actions import OPEN, Append, Claim, CompactHistory, Phase, ReportLag
+from ostraka.database.mvcc import OPEN_END
+from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupported, OstrakaError, Refused
+from ostraka.mirror import snapshots
+from ostraka.mirror.clusters import FIRST_KEY, Source, Target
+
+POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least between two reads of leases and users.
+POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
+TAKEOVER_POLLS = 5  # Polls without a step of the present copier, after which a waiting one takes over.
+STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the watch is created again.
+MAX_LAG_SAMPLES: Final = 3600
+_EPOCH_BITS: Final = 32
+
+Work = Coroutine[Any, Any, None]
+
+
+class Copier:
+    """Copies a source into a mirror. All methods raise OstrakaError, and OSError for the file of a snapshot."""
+
+    def __init__(self, source: Source, target: Target, report: Callable[[str], None]) -> None:
+        """`report`: gets lines for the operator."""
+        self.source: Final = source
+        self.target: Final = target
+        self.report: Final = report
+        self.epoch = 0  # The last epoch that this copier has claimed.
+        self.changed_keys: set[bytes] | None = None  # Collects the keys of copied changes, unless it is None.
+        self._copied = 0  # The revision up to which `changed_keys` is complete.
+        self._has_copied: Final = asyncio.Event()
+        self._copying_leases: Final = asyncio.Lock()  # So that an older TTL never replaces a newer one.
+        self._copying_users: Final = asyncio.Lock()
+        self._samples: Final[deque[tuple[int, int]]] = deque(maxlen=MAX_LAG_SAMPLES)  # The source's revision, and when.
+
+    async def follow(self) -> None:
+        """Follow the source until the mirror is opened. Wait while another copier works, or a cluster is down."""
+        if (await self.target.read_status()).phase not in OPEN:
+            await self.source.read_revision()  # At the start, an error more likely means a wrong endpoint.
+        while True:
+            try:
+                if not await self._wait_for_turn():
+                    return
+                await self.claim()
+                await self.copy_during(asyncio.Event().wait)
+            except OstrakaError as error:
+                if not (is_temporary(error) or isinstance(error, Conflict | Compacted | NoSpace)):
+                    raise
+                self.report(f"interrupted, and will try again: {error}")
+                await asyncio.sleep(POLL_INTERVAL)
+
+    async def _wait_for_turn(self) -> bool:
+        """Wait until no other copier makes steps. False: the mirror is open."""
+        last, silent = None, 0
+        while (status := await self.target.read_status()).phase not in OPEN:
+            silent = silent + 1 if last == (status.epoch, status.number) else 0
+            if status.copier in (0, self.target.copier) or silent >= TAKEOVER_POLLS:
+                return True
+            if last is None:
+                self.report("waiting until no other `ostraka mirror` command works on this mirror")
+            last = status.epoch, status.number
+            await asyncio.sleep(POLL_INTERVAL)
+        return False
+
+    async def claim(self) -> None:
+        """Claim the epoch after that of the last status, and undo the switches of earlier epochs."""
+        source, target = self.source, self.target
+        source.cluster = target.status.source or source.cluster
+        try:
+            await source.auth_version()
+        except NotSupported as error:
+            raise NotSupported(f"{error}: the source must be etcd 3.5 or later, or Ostraka") from None
+        if source.cluster == target.cluster:
+            raise Refused(
+                "the source and the mirror have the same cluster id: check the endpoints, or start the mirror with "
+                "another --initial-cluster-token; nothing was done"
+            )
+        if not self.epoch and (names := await source.left_out()):
+            self.report(f"warning: these sharded keyspaces and buckets are not copied: {', '.join(names)}")
+        epoch = target.status.epoch + 1
+        await target.begin(Claim(source.cluster, epoch))
+        self.epoch = epoch
+        await self._clear_old_alarms()
+
+    @property
+    def alarm(self) -> int:
+        """The member id of the alarm with which this epoch may stop the source."""
+        return int(self.target.status.first_copier >> _EPOCH_BITS << _EPOCH_BITS) + self.epoch
+
+    async def _clear_old_alarms(self) -> None:
+        for alarm in sorted(await self.source.alarms()):
+            if self.alarm - self.epoch < alarm < self.alarm:
+                await self.source.set_alarm(alarm, False)
+                self.report("a switch was not completed: the source accepts writes again")
+
+    async def copy_during(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        """Copy in the claimed epoch. Start `work` when the mirror is loaded, and end with it."""
+
+        async def copy() -> None:
+            if await self._needs_snapshot():
+                self.report("loading a snapshot of the source")
+                await snapshots.load(await snapshots.download(self.source), self.target)
+            await self._copy_compaction()  # A full mirror needs it before it can accept changes.
+            self._copied = self.target.revision
+            polls = (self.copy_leases, self.copy_users, self._copy_compaction, self._clear_old_alarms)
+            await _until_first(work(), self._copy_changes(), self._detect_stall(), *map(_poll, polls))
+
+        await _until_first(copy(), _poll(self._sample_source), self._report_lag())
+
+    async def _needs_snapshot(self) -> bool:
+        """True if the source lacks the next changes. Raises Refused if it had other keys at the mirror's revision."""
+        source, target = self.source, self.target
+        if await source.read_revision() < target.revision:
+            raise snapshots.other_history()
+        if target.status.phase == Phase.LOADING or await source.is_compacted(target.revision):
+            return True
+        for query in ({"key": target.status.last_key or FIRST_KEY}, {"range_end": OPEN_END, "count_only": True}):
+            theirs, ours = [await side.range(revision=target.revision, **query) for side in (source, target)]
+            if (theirs.count, theirs.kvs) != (ours.count, ours.kvs):
+                raise snapshots.other_history()
+        return False
+
+    async def _copy_changes(self) -> None:
+        async with aclosing(self.source.changes(self._copied)) as changes:
+            async for pairs in changes:
+                for batch in snapshots.batches(pairs):
+                    # Known leases are read, too: a client may have granted the same id again, with another TTL.
+                    await self._copy_ttls({pair.lease for pair in batch if pair.lease})
+                    await self.target.send(Append(batch))
+                    if self.changed_keys is not None:
+                        self.changed_keys.update(pair.key for pair in batch)
+                    self._copied = batch[-1].mod_revision
+                    self._has_copied.set()
+
+    async def catch_up(self) -> int:
+        """Wait until the mirror has the source's present revision, and return that."""
+        revision = await self.source.read_revision()
+        while self._copied < revision:
+            self._has_copied.clear()
+            await self._has_copied.wait()
+        return revision
+
+    async def _detect_stall(self) -> None:
+        while True:
+            revision, copied = await self.source.read_revision(), self._copied
+            await asyncio.sleep(STALL_TIMEOUT)
+            if self._copied == copied < revision:
+                raise NotExecuted(f"the source's watch has not sent the revision {copied + 1}")
+
+    async def copy_leases(self, reads_all: bool = False) -> None:
+        """Copy new leases, and remove ended ones. `reads_all`: also read the TTLs of known leases."""
+        ours = await self.target.lease_ids()  # First, or a lease that is copied meanwhile would seem to have ended.
+        theirs = await self.source.lease_ids()
+        await snapshots.send_leases(self.target, [], sorted(ours - theirs))
+        await self._copy_ttls(theirs if reads_all else theirs - ours)
+
+    async def _copy_ttls(self, leases: set[int]) -> None:
+        if leases:
+            async with self._copying_leases:
+                await snapshots.send_leases(self.target, await self.source.ttls(leases), [])
+
+    async def copy_users(self) -> None:
+        """Copy users and roles if they have changed. Only a snapshot has the hashes of passwords."""
+        async with self._copying_users:
+            ours, theirs = await self.target.auth_version(), await self.source.auth_version()
+            if theirs < ours:
+                raise snapshots.other_history()
+            if theirs > ours:
+                self.report("users or roles have changed: reading them from a snapshot")
+                await self.target.send((await snapshots.download(self.source)).users())
+
+    async def _copy_compaction(self) -> None:
+        """Find the source's compact revision by bisection, since no cheap call returns it."""
+        compacted, readable = max(self.target.status.compact_revision, 1), self.target.revision
+        if compacted < readable and await self.source.is_compacted(compacted):
+            while compacted + 1 < readable:
+                middle = (compacted + readable) // 2
+                if await self.source.is_compacted(middle):
+                    compacted = middle
+                else:
+                    readable = middle
+            await self.target.send(CompactHistory(readable))
+
+    async def _sample_source(self) -> None:
+        now = time.time_ns() // 1_000_000
+        try:
+            self._samples.append((await self.source.read_revision(), now))
+        except OstrakaError:
+            if self.target.status.phase != Phase.LOADING:  # If the source is lost, only a whole load is of any use.
+                raise
+
+    async def _report_lag(self) -> None:
+        target, samples = self.target, self._samples
+        while True:
+            await asyncio.sleep(POLL_INTERVAL)
+            newest = samples[-1][0] if samples else target.status.source_revision
+            complete_at = target.status.complete_at
+            while samples and samples[0][0] <= target.revision and target.status.phase != Phase.LOADING:
+                _, complete_at = samples.popleft()
+            await target.send(ReportLag(newest, complete_at))
+
+
+async def _poll(work: Callable[[], Work]) -> None:
+    while True:
+        began = time.monotonic()
+        await work()
+        await asyncio.sleep(max(POLL_INTERVAL, POLL_PAUSE_FACTOR * (time.monotonic() - began)))
+
+
+async def _until_first(*works: Work) -> None:
+    """Run all until the first one ends, and raise its error."""
+    tasks = [asyncio.create_task(work) for work in works]
+    try:
+        await next(iter(asyncio.as_completed(tasks)))
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,138 @@
+"""Loads a snapshot of the source into a mirror, which may already have an older state, or a part of one."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+from ostraka.api import etcd
+from ostraka.backup.bbolt import BboltFile, Row
+from ostraka.backup.contents import changes
+from ostraka.backup.restore import stored_pair
+from ostraka.backup.users import read_users
+from ostraka.client.backup import download_backup
+from ostraka.database.commands import KeyValue
+from ostraka.database.mirror.actions import Load, Loaded, Phase, SetLeases, SetUsers
+from ostraka.database.mirror.steps import OTHER_HISTORY
+from ostraka.errors import NotExecuted, Refused
+from ostraka.mirror.clusters import Source, Target
+
+BATCH_CHANGES: Final = 500  # Changes or leases in one action, unless one revision has more.
+BATCH_BYTES: Final = 256 << 10  # Size of keys and values after which an action ends with its revision.
+
+
+class SourceSnapshot:
+    """The content of a snapshot. All methods raise Corruption."""
+
+    def __init__(self, file: BboltFile) -> None:
+        self._file: Final = file
+        meta = dict(self._rows(b"meta"))
+        self.compact_revision: Final = max(
+            int.from_bytes(meta.get(name, b"")[:8], "big") for name in (b"scheduledCompactRev", b"finishedCompactRev")
+        )
+        self.revision = max(self.compact_revision, 1)  # It is final once `pairs` has ended.
+
+    def _rows(self, bucket: bytes) -> Iterator[Row]:
+        return dict(self._file.buckets()).get(bucket, iter(()))
+
+    def pairs(self) -> Iterator[KeyValue]:
+        """The history, in order."""
+        for change in changes(self._file, self._rows(b"key")):
+            self.revision = max(self.revision, change.revision)
+            if change.pair.key:
+                yield stored_pair(change.pair, change.revision, change.is_deletion)
+
+    def ttls(self) -> list[tuple[int, int]]:
+        leases = [etcd.Lease.FromString(row) for _, row in self._rows(b"lease")]
+        return [(each.ID, each.TTL) for each in leases]
+
+    def users(self) -> SetUsers:
+        auth, roles, users = [list(self._rows(name)) for name in (b"auth", b"authRoles", b"authUsers")]
+        return SetUsers(*read_users(self._file, auth, roles, users))
+
+    def keys_at(self, revision: int) -> dict[bytes, tuple[int, int | None]]:
+        """The keys that are known to have existed at this revision, which may be compacted.
+
+        Each has its create revision, and the hash of its pair at that time; None if only later versions remain.
+        """
+        found: dict[bytes, tuple[int, int | None]] = {}
+        for pair in self.pairs():
+            if pair.mod_revision > revision:
+                if pair.version and pair.create_revision <= revision:
+                    found.setdefault(pair.key, (pair.create_revision, None))
+            elif pair.version:
+                found[pair.key] = pair.create_revision, hash(pair)
+            else:
+                found.pop(pair.key, None)
+        return found
+
+
+async def download(source: Source) -> SourceSnapshot:
+    """Fetch a snapshot. Its file has no name, so a killed copier leaves no secrets behind."""
+    with tempfile.TemporaryFile() as file:
+        await download_backup(source.calls, file)
+        file.flush()
+        await source.read_revision()  # A snapshot has no cluster id, so check that the source is still the same.
+        return SourceSnapshot(BboltFile(Path(f"/dev/fd/{file.fileno()}")))
+
+
+async def load(snapshot: SourceSnapshot, target: Target) -> None:
+    """Bring the mirror to the snapshot's state."""
+    present = target.revision
+    deleted = await _deleted_keys(snapshot, target) if present > 1 else []
+    await target.send(snapshot.users())  # First, since they protect the keys.
+    await send_leases(target, snapshot.ttls(), [])
+    # The true revisions of these deletions are compacted. So no client can read that they have another one here.
+    deletions = [KeyValue(key, 0, present + 1, 0, b"") for key in deleted]
+    parts = batches(chain(deletions, (pair for pair in snapshot.pairs() if pair.mod_revision > present)))
+    part = await asyncio.to_thread(next, parts, None)  # It skips all older changes, which may take seconds.
+    while part is not None:
+        await target.send(Load(part, snapshot.compact_revision))
+        part = next(parts, None)
+    await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
+
+
+async def _deleted_keys(snapshot: SourceSnapshot, target: Target) -> list[bytes]:
+    """The mirror's keys that have left no trace in the snapshot. Raises Refused if the two contradict each other."""
+    expected = await asyncio.to_thread(snapshot.keys_at, target.revision)
+    if snapshot.revision < target.revision or snapshot.compact_revision < target.status.compact_revision:
+        raise NotExecuted("the snapshot came from a member that lags behind")
+    deleted = []
+    async for _, _, page in target.pages():
+        for pair in page.kvs:
+            known = expected.pop(pair.key, None)
+            digest = hash(stored_pair(pair, pair.mod_revision, False))
+            if known is None and snapshot.compact_revision > target.revision:
+                deleted.append(pair.key)
+            elif known not in ((pair.create_revision, None), (pair.create_revision, digest)):
+                raise other_history()
+    if expected and target.status.phase != Phase.LOADING:
+        raise other_history()
+    return deleted
+
+
+def other_history() -> Refused:
+    return Refused(OTHER_HISTORY.message.removeprefix("ostraka: "))
+
+
+async def send_leases(target: Target, ttls: list[tuple[int, int]], ended: list[int]) -> None:
+    for start in range(0, max(len(ttls), len(ended)), BATCH_CHANGES):
+        await target.send(SetLeases(ttls[start : start + BATCH_CHANGES], ended[start : start + BATCH_CHANGES]))
+
+
+def batches(pairs: Iterable[KeyValue]) -> Iterator[list[KeyValue]]:
+    """Divide changes into lists of whole revisions."""
+    batch: list[KeyValue] = []
+    size = 0
+    for pair in pairs:
+        if (len(batch) >= BATCH_CHANGES or size >= BATCH_BYTES) and pair.mod_revision != batch[-1].mod_revision:
+            yield batch
+            batch, size = [], 0
+        batch.append(pair)
+        size += len(pair.key) + len(pair.value)
+    if batch:
+        yield batch

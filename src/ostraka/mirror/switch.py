@@ -1,0 +1,162 @@
+"""The switch: compares both sides, stops the source's writes, and opens the mirror.
+
+The source's alarm is cleared only when this epoch can no longer open the mirror. So the two never both accept writes.
+
+Evidence: tests/mirror/test_copier.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable
+from itertools import zip_longest
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.database.mirror.actions import OPEN, Claim, Switch
+from ostraka.errors import Compacted, NotExecuted, OstrakaError, OutcomeUnknown, Refused
+from ostraka.mirror.copier import Copier
+
+KEYS_PER_READ: Final = 100  # Changed keys that one transaction reads, unless a cluster refuses that.
+FEW_KEYS: Final = 200  # Number of changed keys that may be left for the pause.
+MAX_ROUNDS: Final = 10  # Maximum number of comparisons of changed keys before the pause.
+
+_TXN: Final = "/etcdserverpb.KV/Txn"
+
+
+class Switchover:
+    """One attempt to switch."""
+
+    def __init__(self, copier: Copier, max_pause: float) -> None:
+        """`max_pause`: seconds without writes after which the switch is undone."""
+        self._copier: Final = copier
+        self._source: Final = copier.source
+        self._target: Final = copier.target
+        self._max_pause: Final = max_pause
+        self._stopped_at: float | None = None  # When the alarm was sent.
+
+    async def run(self) -> None:
+        """Switch, unless the mirror is open. Raises NotExecuted, or OutcomeUnknown if the source may stay stopped."""
+        copier = self._copier
+        if (await self._target.read_status()).phase in OPEN:
+            return
+        try:
+            await copier.claim()
+            await copier.copy_during(self._switch)
+        except BaseException as error:
+            if self._stopped_at is None or await self._undo():
+                if isinstance(error, OstrakaError):
+                    raise NotExecuted(f"the switch was not made, and clients can stay at the source: {error}") from None
+                raise
+        assert self._stopped_at is not None, "the mirror is opened only after the alarm"
+        copier.report(f"writes were stopped for {time.monotonic() - self._stopped_at:.2f} s")
+
+    async def _switch(self) -> None:
+        copier = self._copier
+        await self._require_no_other_alarm()
+        await copier.catch_up()
+        copier.report("comparing all keys, while the source accepts writes")
+        copier.changed_keys = set()
+        copier.report(f"{await self._compare_all():,} keys are equal")
+        await copier.copy_leases(reads_all=True)
+        await copier.copy_users()
+        for _ in range(MAX_ROUNDS):
+            await copier.catch_up()
+            if await self._compare_changed() <= FEW_KEYS:
+                break
+        copier.report("stopping the source's writes")
+        self._stopped_at = time.monotonic()
+        try:
+            async with asyncio.timeout(self._max_pause):
+                await self._source.set_alarm(copier.alarm, True)
+                await self._target.send(Switch(await self._compare_stopped()))
+        except TimeoutError:
+            raise NotExecuted(
+                f"it needs more than {self._max_pause:g} s without writes: repeat it under less load, or raise "
+                "--max-pause"
+            ) from None
+
+    async def _compare_stopped(self) -> int:
+        """Copy and compare the last changes. Returns the final revision."""
+        source, target = self._source, self._target
+        revision = await self._copier.catch_up()
+        await self._compare_changed()
+        leases = await source.lease_ids()
+        while await target.lease_ids() != leases:
+            await self._copier.copy_leases()
+        if await source.auth_version() != await target.auth_version():
+            raise NotExecuted("users or roles were changed meanwhile: repeat it")
+        if not await self._require_no_other_alarm() or await source.read_revision() != revision:
+            raise NotExecuted("the alarm that stops the source's writes was cleared meanwhile: repeat it")
+        return revision
+
+    async def _require_no_other_alarm(self) -> bool:
+        """Returns True if this switch's own alarm is raised."""
+        alarms = await self._source.alarms()
+        if alarms - {self._copier.alarm}:
+            raise Refused(
+                "the source already has an alarm CORRUPT, so it is damaged, or was switched to another mirror: see "
+                "`etcdctl alarm list`"
+            )
+        return bool(alarms)
+
+    async def _undo(self) -> bool:
+        """Let the source accept writes again. False: the mirror was opened after all."""
+        copier, target = self._copier, self._target
+        try:
+            status = await target.read_status()
+            if status.phase not in OPEN and status.epoch == copier.epoch:
+                await target.begin(Claim(status.source, status.epoch + 1))  # A `Switch` may still be on its way.
+            if status.phase in OPEN:
+                return False
+            await self._source.set_alarm(copier.alarm, False)
+        except OstrakaError as error:
+            raise OutcomeUnknown(
+                f"the switch was interrupted, and the source may still refuse writes: {error}. When both clusters "
+                "answer, repeat the switch, or let `ostraka mirror follow` undo it. If the mirror is lost, shut it "
+                "down, and run `etcdctl alarm disarm` on the source"
+            ) from None
+        return True
+
+    async def _compare_all(self) -> int:
+        """Compare all keys, and return their number."""
+        count = 0
+        async for start, end, page in self._target.pages():
+            while True:
+                try:
+                    theirs = await self._source.range(start, range_end=end, revision=page.header.revision)
+                    break
+                except Compacted:
+                    await self._copier.catch_up()
+                    page = await self._target.range(start, range_end=end)
+            _require_equal(theirs.kvs, page.kvs)
+            count += len(page.kvs)
+        return count
+
+    async def _compare_changed(self) -> int:
+        """Compare the keys that have changed since the last comparison began, and return their number."""
+        keys, self._copier.changed_keys = sorted(self._copier.changed_keys or ()), set()
+        done, size = 0, KEYS_PER_READ
+        while done < len(keys):
+            reads = [etcd.RangeRequest(key=key, revision=self._target.revision) for key in keys[done : done + size]]
+            request = etcd.TxnRequest(success=[etcd.RequestOp(request_range=each) for each in reads])
+            try:
+                theirs, ours = await asyncio.gather(self._source.read(_TXN, request), self._target.read(_TXN, request))
+            except Compacted:
+                await self._copier.catch_up()
+            except Refused:
+                if not (size := size // 2):
+                    raise
+            else:
+                for one, other in zip(theirs.responses, ours.responses, strict=True):
+                    _require_equal(one.response_range.kvs, other.response_range.kvs)
+                done += len(reads)
+        return len(keys)
+
+
+def _require_equal(theirs: Iterable[Any], ours: Iterable[Any]) -> None:
+    for one, other in zip_longest(theirs, ours):
+        if one != other:
+            key = min(each.key for each in (one, other) if each is not None)
+            raise Refused(f"the key {key!r} differs between the source and the mirror: start a new mirror")

@@ -1,0 +1,301 @@
+"""Copiers and switches between real processes of etcd and Ostraka."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shlex
+import shutil
+from contextlib import AsyncExitStack, ExitStack
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.cli.__main__ import main
+from ostraka.client import AsyncClient, Client
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.endpoints import Endpoints
+from ostraka.client.connections.login import Login
+from ostraka.database.commands import KeyValue
+from ostraka.database.mirror.actions import Append, Phase, Switch
+from ostraka.errors import (
+    Compacted,
+    Conflict,
+    EventsLost,
+    NotExecuted,
+    OutcomeUnknown,
+    PermissionDenied,
+    Refused,
+    Unauthenticated,
+)
+from ostraka.harness.cluster import SERVE, MemberProcess, choose_addresses
+from ostraka.mirror.clusters import Source, Target
+from ostraka.mirror.copier import Copier
+from ostraka.mirror.switch import Switchover
+from tests.backup.test_migration import ETCD, TTL, cluster, tool
+from tests.client.proxy import Proxy
+from tests.conftest import CONSENSUS
+from tests.process.recorder import until
+
+pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS == "pbft", reason="a PBFT cluster can't be a mirror")]
+
+
+class Site(AsyncExitStack):
+    """An etcd, and a new Ostraka that accepts only small requests. `old` and `new` are their clients."""
+
+    def __init__(self, directory):
+        super().__init__()
+        self.source = self.enter_context(cluster(directory / "old", 1, ETCD, ["--bcrypt-cost", "4"]))
+        self.mirror = self.enter_context(cluster(directory / "new", flags=["--max-request-bytes", "100000"]))
+        self.lines = []
+
+    async def __aenter__(self):
+        self.source.start()
+        self.mirror.start()
+        self.old, self.new = self.client(self.source.endpoints), self.client(self.mirror.endpoints)
+        return self
+
+    def client(self, endpoints, user="root", password="secret"):
+        return self.push_async_exit(AsyncClient(endpoints, timeout=30, user=user, password=password))
+
+    def copier(self, source=None, mirror=None):
+        sides = [source or self.source.endpoints, mirror or self.mirror.endpoints]
+        theirs, ours = [Calls(Endpoints(each, None), 30, lambda: None, Login("root", "secret")) for each in sides]
+        for each in (theirs, ours):
+            self.push_async_callback(each.close)
+        return Copier(Source(theirs), Target(ours), self.lines.append)
+
+    def follow(self, *endpoints):
+        task = asyncio.create_task(self.copier(*endpoints).follow())
+        self.push_async_callback(stop, task)
+        return task
+
+    def etcdctl(self, *lines):
+        for line in lines:
+            tool("etcdctl", "--endpoints", self.source.endpoints[0], "--user", "root:secret", *line.split())
+
+    async def grant(self, lease, ttl):
+        await self.old.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=ttl))
+
+    async def equal(self, *followers):
+        target, revision = self.copier().target, (await self.old.range("k")).revision
+        while (await target.read_status()).phase < Phase.FOLLOWING or target.revision < revision:
+            assert not [each.result() for each in followers if each.done()]
+            await asyncio.sleep(0.05)
+        theirs, ours = [await each.range(prefix="", revision=revision) for each in (self.old, self.new)]
+        assert theirs.kvs == ours.kvs
+
+
+async def stop(task):
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch):
+    monkeypatch.setattr("ostraka.mirror.copier.POLL_INTERVAL", 0.2)
+
+
+async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp_path):
+    async with Site(tmp_path) as site:
+        old, new = site.old, site.new
+        address = await site.enter_async_context(Proxy(site.source.endpoints[0], Random(0), 0))
+        lossy = await site.enter_async_context(Proxy(site.mirror.endpoints[0], Random(0), 0))
+        site.etcdctl("user add root:secret", "user grant-role root root", "user add ann:one", "user add bob:one")
+        await site.grant(7, 500)
+        await old.put("lock", "owner", lease=7)
+        followers = [site.follow(None, [lossy.endpoint]) for _ in range(2)]
+        await site.equal(*followers)
+        with pytest.raises(Refused, match="is a mirror"):
+            await new.put("k", "v")
+        lossy.one_in = 40
+        site.etcdctl("user delete bob", "user delete ann", "user add ann:two", "auth enable", "lease revoke 7")
+        for lease, ttl in ((7, 600), (8, 700)):
+            await site.grant(lease, ttl)
+        await old.put("lock", "next", lease=7)
+        for number in range(3):
+            await old.put(f"large/{number}" + "k" * 900_000, "")
+        await old.delete(prefix="large/")  # etcd sends this revision in fragments.
+        watch = await site.client([address.endpoint]).watch(prefix="")
+        first = (await old.put("k", "old")).revision
+        await site.equal(*followers)
+        await old.compact(first - 1)
+
+        lossy.one_in = 0
+        assert lossy.lost_answers + lossy.lost_questions
+        for each in followers:  # With such quick polls, they might take a busy switch for a dead one.
+            await stop(each)
+        await Switchover(site.copier(), 30).run()
+        await site.follow()
+        for write in (old.put("k", ""), old.delete("k"), site.grant(9, 5), old.compact(first)):
+            with pytest.raises(Refused, match="corrupt cluster"):
+                await write
+        await new.put("k", "new")
+        address.redirect(site.mirror.endpoints[0])
+        assert [(await anext(watch)).revision for _ in range(2)] == [first, first + 1]
+        leases = [await new.call(TTL, etcd.LeaseTimeToLiveRequest(ID=each, keys=True)) for each in (7, 8)]
+        assert [(each.grantedTTL, each.keys) for each in leases] == [(600, [b"lock"]), (700, [])]
+        with pytest.raises(Compacted):
+            await new.range("k", revision=first - 2)
+        assert (await new.range("lock", revision=first - 1)).count == 1
+        with pytest.raises(PermissionDenied):
+            await site.client(site.mirror.endpoints, "ann", "two").get("k")
+        for user in ("ann", "bob"):
+            with pytest.raises(Unauthenticated):
+                await site.client(site.mirror.endpoints, user, "one").get("k")
+
+
+async def test_a_copier_continues_after_a_compaction_but_not_with_another_source(tmp_path):
+    async with Site(tmp_path) as site:
+        for key in "abc":
+            await site.old.put(key, "1")
+        await site.equal(follower := site.follow())
+        await stop(follower)
+        site.mirror.nodes[0].kill()
+        site.mirror.start()
+        watch = await site.client(site.mirror.endpoints).watch("brief")
+        await site.old.put("brief", "1")
+        await site.old.delete("a", "c")
+        await site.old.put("b", "2")
+        site.etcdctl(f"compact --physical {(await site.old.put('b', '3')).revision}")
+        await site.equal(follower := site.follow())
+        await stop(follower)
+        with pytest.raises(EventsLost):
+            await anext(watch)
+
+        with pytest.raises(Refused, match="leads to the cluster"):
+            await site.follow(site.mirror.endpoints)
+        site.source.nodes[0].kill()
+        shutil.rmtree(site.source.nodes[0].data)
+        site.source.start()  # It has the same id.
+        for keys in ("b", "bc" * 5):  # First its revision is lower than the mirror's, and then higher.
+            for key in keys:
+                await site.client(site.source.endpoints).put(key, "other")
+            with pytest.raises(Refused, match="history differs"):
+                await site.follow()
+        assert (await site.new.get("b")).value == b"3"
+
+
+def switch_with(copier, fault, max_pause=30):
+    """A switch that calls `fault` in place of opening the mirror."""
+    send = copier.target.send
+    copier.target.send = lambda action: fault(send, action) if isinstance(action, Switch) else send(action)
+    return Switchover(copier, max_pause).run()
+
+
+async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tmp_path):
+    async def only_the_source_writes():
+        await site.old.put("k", "v")
+        with pytest.raises(Refused, match="is a mirror"):
+            await site.new.put("k", "v")
+
+    async def die(send, action):
+        await copier.source.calls.close()
+        raise OutcomeUnknown("killed")
+
+    async def be_replaced(send, action):
+        other = site.copier()
+        await other.target.read_status()
+        await other.claim()
+        with pytest.raises((Conflict, NotExecuted)) as refused:
+            await send(action)
+        raise refused.value
+
+    async def lose_reply(send, action):
+        await send(action)
+        raise OutcomeUnknown("lost")
+
+    async with Site(tmp_path) as site:
+        for fault, pause, reason in ((lambda *_: asyncio.Future(), 0.5, "max-pause"), (be_replaced, 30, "not made")):
+            with pytest.raises(NotExecuted, match=reason):
+                await switch_with(site.copier(), fault, pause)
+            await only_the_source_writes()
+
+        copier = site.copier()
+        copier.report = lambda line: line.startswith("stopping") and site.etcdctl("role add late")
+        copier.copy_users = lambda: asyncio.sleep(0)
+        with pytest.raises(NotExecuted, match="users or roles were changed"):
+            await Switchover(copier, 30).run()
+        await only_the_source_writes()
+
+        with pytest.raises(OutcomeUnknown, match="may still refuse writes"):
+            await switch_with(copier := site.copier(), die)
+        source, follower = site.copier().source, site.follow()
+        assert await source.alarms() == {copier.alarm}
+        for alarm in (1, copier.alarm):  # Another's alarm stays. The switch's own one is also cleared if it is late.
+            await source.set_alarm(alarm, True)
+            while await source.alarms() != {1}:
+                await asyncio.sleep(0.05)
+        await stop(follower)
+        with pytest.raises(NotExecuted, match="already has an alarm"):
+            await Switchover(site.copier(), 30).run()
+        await source.set_alarm(1, False)
+        await only_the_source_writes()
+
+        await switch_with(site.copier(), lose_reply)
+        await site.equal()
+        await site.new.put("k", "v")
+        assert len(await source.alarms()) == 1
+
+
+async def test_a_switch_finds_a_wrong_value_before_and_during_the_pause(tmp_path):
+    async with Site(tmp_path) as site:
+        copier = site.copier()
+        send, wrong = copier.target.send, Append([KeyValue(b"k", 2, 2, 1, b"wrong")])
+        copier.target.send = lambda action: send(wrong if isinstance(action, Append) else action)
+        copier.report = lambda line: line.startswith("stopping") and site.etcdctl("put k right")
+        with pytest.raises(NotExecuted, match="b'k' differs"):
+            await Switchover(copier, 30).run()
+        await site.old.put("later", "")
+        await send(Append([KeyValue(b"later", 3, 3, 1, b"")]))  # Now the last key is equal, which a claim compares.
+        with pytest.raises(NotExecuted, match="b'k' differs"):
+            await Switchover(site.copier(), 30).run()
+        assert site.lines[-1].startswith("comparing all keys")
+
+
+def test_the_commands_of_the_manual(tmp_path, capsys):
+    """Moves from etcd to Ostraka, and then fails over to a standby of that."""
+    page = (Path(__file__).parents[2] / "docs" / "mirror.md").read_text()
+    with ExitStack() as started:
+        commands = {"etcd": ETCD, "new": SERVE, "standby": SERVE}
+        clusters = {name: started.enter_context(cluster(tmp_path / name, 1, each)) for name, each in commands.items()}
+        for name, each in clusters.items():
+            each.start()
+            page = page.replace(f"{name}1:2379", each.endpoints[0])
+        assert not re.search(r":2379\b", page), "each address of the page must be replaced"
+        old, new, standby = [started.enter_context(Client(each.endpoints, timeout=30)) for each in clusters.values()]
+        lines = [[*shlex.split(each), "--timeout", "30"] for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)]
+        follow, status, switch, finish, stand_by, fail_over = lines
+        copier = MemberProcess("copier", choose_addresses(1)[0], tmp_path)
+        started.callback(copier.kill)
+
+        def lag():
+            capsys.readouterr()
+            assert main([*status, "-o", "json"]) == 0
+            return json.loads(capsys.readouterr().out)["lag_seconds"]
+
+        old.put("k", "old")
+        copier.launch([*SERVE[:-1], *follow])
+        until(lambda: lag() is not None, "the lag is known")
+        assert [main(each) for each in (finish, [*switch, "--max-pause", "30"], switch, finish, finish)] == [
+            1,
+            *[0] * 4,
+        ]
+        assert copier.process.wait(30) == 0
+        assert main(["keyspace", "create", "orders", "--sharded", "--endpoints", *new.endpoints]) == 0
+        copier.launch([*SERVE[:-1], *stand_by])
+        for value in ("first", "second"):
+            new.put("k", value)
+            until(lambda: standby.get("k") == new.get("k"), "the standby follows")
+        copier.kill()
+        assert "not copied: orders" in copier.output()
+        lost = new.put("k", "lost").revision
+        clusters["new"].stop()
+        assert (main(stand_by), main(fail_over)) == (1, 0)
+        done = standby.put("k", "standby", prev_kv=True)
+        assert done.revision > lost and done.previous.value == b"second"
+        with pytest.raises(EventsLost), standby.watch("k", start_revision=lost + 1) as watch:
+            next(watch)

@@ -1,0 +1,207 @@
+"""The state machine of a mirror, and the merge of snapshots, without processes."""
+
+from __future__ import annotations
+
+from random import Random
+
+import msgspec
+import pytest
+
+from ostraka.api import etcd
+from ostraka.backup.contents import open_backup
+from ostraka.database import commands as c
+from ostraka.database import error_messages, mvcc
+from ostraka.database.machine import Database
+from ostraka.database.mirror import actions as a
+from ostraka.database.mirror import steps
+from ostraka.errors import Refused
+from ostraka.mirror import snapshots
+from ostraka.model.ids import SECOND
+from tests.backup.test_restore import saved
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase
+
+ALL = {"key": b"\0", "range_end": b"\0"}
+
+
+class Mirror(LocalDatabase):
+    """A mirror that restarts before each step. It has the methods of `Target` that a load needs."""
+
+    steps_until_crash = -1
+
+    def __init__(self, *actions):
+        super().__init__(DictTable())
+        self.do(c.ClusterVersion(c.COMMAND_VERSION))
+        self.number = 0
+        for action in actions:
+            assert self.step(action) == c.Done()
+
+    def step(self, action, more=False):
+        self.database = Database(self.table)
+        self.database.digest(self.table)
+        done = self.do(c.MirrorStep(1, self.number, action if isinstance(action, bytes) else c.encode(action), more))
+        self.number += done == c.Done()
+        assert self.database.digest(self.table) == Database(self.table).digest(self.table)
+        return done
+
+    def begin(self, action, copier=2):
+        return self.do(c.MirrorStep(copier, 0, c.encode(action)))
+
+    def ask(self, query):
+        return self.database.read(query, self.table)
+
+    @property
+    def revision(self):
+        return self.ask(c.ReadStatus()).revision
+
+    @property
+    def status(self):
+        compacted = self.ask(c.ReadStatus()).compact_revision
+        return etcd.MirrorStatus(phase=self.ask(a.ReadMirror()).phase, compact_revision=compacted)
+
+    async def send(self, action):
+        self.steps_until_crash -= 1
+        if self.steps_until_crash == 0:
+            raise InterruptedError
+        assert self.step(action) == c.Done()
+
+    async def pages(self):
+        yield b"", b"", self.read(**ALL)
+
+
+def created(key, revision, lease=0):
+    return c.KeyValue(key, revision, revision, 1, b"value", lease)
+
+
+@pytest.fixture
+def mirror():
+    leases = a.SetLeases([(7, 10), (8, 10)], [])
+    return Mirror(a.Claim(99, 1), a.Loaded(1, 0), leases, a.Append([created(b"a", 2, 7), created(b"b", 2, 8)]))
+
+
+def test_other_writes_are_refused_until_the_switch(mirror):
+    writes = [
+        *(c.Put(b"k"), c.DeleteRange(b"a"), c.Txn((), (), (c.Txn((), (c.DeleteRange(b"a"),)),))),
+        *(c.CommitTransaction(2, (), (c.Put(b"k"),)), c.Compact(2), c.UserAdd("u"), c.RoleAdd("r")),
+        *(c.LeaseGrant(9, 5), c.LeaseRenew((7,)), c.LeaseRevoke(7)),
+        *(c.ForServer(c.Put(b"k")), c.ForUser("u", 1, c.Put(b"k"))),
+    ]
+    for each in (*writes, c.Calls(b""), c.CreateKeyspace("k", 1, (), ())):
+        assert mirror.do(each) == steps.READ_ONLY, each
+    assert mirror.do(c.Txn((), (c.Range(b"a"),))).responses[0].count == 1
+    assert mirror.step(a.Switch(3)) == steps.OTHER_HISTORY
+    assert mirror.step(a.Switch(2)) == c.Done()
+    assert not [each for each in writes if isinstance(mirror.do(each), c.Failure)]
+    assert mirror.step(a.SetLeases([], [8])) == mirror.begin(a.Claim(99, 2)) == steps.SUPERSEDED
+
+
+@pytest.mark.parametrize("used", [c.Put(b"k"), c.LeaseGrant(1, 5), c.UserAdd("u")])
+def test_only_a_new_cluster_becomes_a_mirror(used):
+    mirror = Mirror()
+    mirror.do(used)
+    assert mirror.step(a.Claim(99, 1)) == steps.NOT_NEW
+    assert mirror.begin(a.FailOver(5)) == steps.NO_MIRROR
+
+
+def test_a_claim_ends_the_previous_copier_and_drops_its_parts(mirror):
+    mirror.step(b"part", more=True)
+    assert mirror.begin(a.Claim(98, 2)) == steps.OTHER_SOURCE
+    assert mirror.begin(a.Claim(99, 2)) == mirror.begin(a.Claim(99, 2)) == c.Done()
+    assert mirror.begin(a.Claim(99, 2), copier=3) == mirror.step(a.Switch(2)) == steps.SUPERSEDED
+    assert not list(mirror.table.scan(b"pp", b"pq"))
+
+
+def test_a_revision_in_repeated_parts_appears_at_once(mirror, monkeypatch):
+    data = c.encode(a.Append([created(b"%d" % each, 3) for each in range(9)]))
+    for part in (data[:20], data[20:40], data[40:]):
+        assert (mirror.revision, mirror.read(**ALL).count) == (2, 2)
+        mirror.step(part, more=len(part) == 20)
+        mirror.number -= 1
+        assert mirror.step(part, more=len(part) == 20) == c.Done()
+    assert (mirror.revision, mirror.read(**ALL).count, len(mirror.changes)) == (3, 11, 11)
+    monkeypatch.setattr(a, "MAX_ACTION_BYTES", 30)
+    assert [mirror.step(data[:20], more=True) for _ in range(2)] == [c.Done(), steps.ACTION_TOO_LARGE]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        *({"key": b""}, {"key": b"a"}, {"version": 0}, {"version": 2}, {"version": -1}, {"lease": 1 << 63}),
+        *({"mod_revision": each, "create_revision": each} for each in (-1, 2, 5, 1 << 63)),
+    ],
+)
+def test_changes_that_do_not_continue_the_history_change_nothing(mirror, wrong):
+    before = mirror.database.digest(mirror.table)
+    pairs = [created(b"c", 3), msgspec.structs.replace(created(b"d", 4), **wrong)]
+    assert mirror.step(a.Append(pairs)) == steps.OTHER_HISTORY
+    assert mirror.step(b"\xc1") == mirror.step(b"") == mirror.step(a.Finish()) == error_messages.UNKNOWN_COMMAND
+    assert mirror.database.digest(mirror.table) == before
+
+
+def test_a_copied_lease_expires_only_after_its_renewal_or_the_finish(mirror):
+    def expired():
+        mirror.now += 11 * SECOND
+        due = mirror.ask(c.ListDueLeases(mirror.now, 9)).ids
+        assert mirror.do(c.LeaseExpire((7, 8))).expired == due
+        return due
+
+    mirror.step(a.SetLeases([], [7]))  # Its key is not deleted yet.
+    assert (expired(), mirror.do(c.LeaseTimeToLive(7)).remaining) == ((), 10)
+    assert mirror.begin(a.Finish()) == steps.NOT_SWITCHED
+    mirror.step(a.Switch(2))
+    mirror.do(c.LeaseRenew((7,)))
+    assert (expired(), expired()) == ((7,), ())
+    mirror.begin(a.Finish())
+    assert (mirror.do(c.LeaseExpire((8,))).expired, expired()) == ((), (8,))
+
+
+def test_an_incomplete_or_full_mirror_stays_closed(mirror):
+    mirror.do(c.Alarm(1, True))
+    assert mirror.step(a.Append([created(b"c", 3)])) == mirror.step(a.Switch(2)) == error_messages.NO_SPACE
+    assert mirror.step(a.CompactHistory(2)) == c.Done()
+    mirror.do(c.Alarm(1, False))
+    mirror.step(a.Load([created(b"c", 5)], 9))
+    assert mirror.step(a.Switch(5)) == mirror.begin(a.FailOver(50)) == steps.INCOMPLETE
+
+
+def snapshot_of(source, path):
+    saved(source, path)
+    return snapshots.SourceSnapshot(open_backup(path))
+
+
+@pytest.mark.process  # For real time, since a load uses a thread.
+@pytest.mark.parametrize("seed", range(8))
+async def test_interrupted_loads_of_a_compacting_source_end_with_its_history(seed, tmp_path, monkeypatch):
+    monkeypatch.setattr(snapshots, "BATCH_CHANGES", 3)
+    dice, source, mirror, revision = Random(seed), LocalDatabase(DictTable()), Mirror(a.Claim(99, 1)), 1
+    for turn in range(12):
+        for _ in range(dice.randrange(1, 30)):
+            key = bytes([dice.randrange(1, 12)])
+            change = c.DeleteRange(key, bytes([key[0] + 2])) if dice.random() < 0.25 else c.Put(key, dice.randbytes(2))
+            revision = source.do(change).revision
+        source.do(c.Compact(max(revision - dice.randrange(12), 1)))
+        snapshot = snapshot_of(source, tmp_path / str(turn))
+        mirror.steps_until_crash = dice.randrange(1, 7) if turn % 3 < 2 else -1
+        try:
+            await snapshots.load(snapshot, mirror)
+        except InterruptedError:
+            continue
+        for each in range(max(snapshot.compact_revision - 1, 1), revision + 1):
+            assert mirror.read(**ALL, revision=each) == source.read(**ALL, revision=each)
+    mirror.step(a.Switch(revision))
+    for each in (source, mirror):
+        each.do(c.Compact(revision))
+        while each.do(c.Sweep()).more:
+            pass
+    assert list(mvcc.history(mirror.table, 0)) == list(mvcc.history(source.table, 0))
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("key", [b"a", b"other"])
+async def test_a_snapshot_of_another_history_changes_nothing(mirror, tmp_path, key):
+    source = LocalDatabase(DictTable())
+    for command in (c.Put(key), c.Put(b"x"), c.Put(b"x"), c.Compact(4)):
+        source.do(command)
+    with pytest.raises(Refused, match="history differs"):
+        await snapshots.load(snapshot_of(source, tmp_path / "file"), mirror)
+    assert (mirror.revision, mirror.status.phase) == (2, a.Phase.FOLLOWING)

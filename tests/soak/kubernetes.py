@@ -1,0 +1,199 @@
+"""A real Kubernetes API server on loopback, and a load that checks its objects and watches. It works with any store:
+
+    with ApiServer(directory, ["http://127.0.0.1:2379"]) as server, Churn(server) as churn:
+        churn.advance(500)
+        ...  # Faults.
+        churn.advance(500)
+        print(churn.check())
+
+Call `missing` first. Failures raise AssertionError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count, pairwise
+from pathlib import Path
+from random import Random
+from typing import Any, Self
+
+import requests
+
+from ostraka.harness.cluster import HOST, MemberProcess, choose_addresses
+from tests.certificates import Authority
+
+PREFIX = Path(os.environ.get("OSTRAKA_TEST_KUBERNETES") or Path(__file__).resolve().parents[2] / "build" / "kubernetes")
+PROGRAM = PREFIX / "bin" / "kube-apiserver"
+OBJECTS = "/api/v1/namespaces/default/configmaps"
+MAX_WAIT = 180.0  # Seconds.
+NAMES_PER_WRITER = 50
+
+
+def missing() -> str:
+    """The reason why no API server can run here; "" if one can. Installs it in build/."""
+    if PROGRAM.exists():
+        return ""
+    if not shutil.which("micromamba"):
+        return "micromamba is not installed, and is needed to install Kubernetes"
+    install = ["micromamba", "create", "-y", "-q", "-p", str(PREFIX), "-c", "conda-forge", "kubernetes-server"]
+    return "Kubernetes can't be installed: see above" if subprocess.run(install, check=False).returncode else ""
+
+
+class ApiServer:
+    """One API server, without controllers and nodes. It compacts its store every ten seconds."""
+
+    def __init__(self, directory: Path, stores: Sequence[str], flags: Sequence[str] = ()) -> None:
+        """`stores`: the client URLs of etcd or Ostraka."""
+        self._authority, self._token = Authority(directory), secrets.token_hex()
+        self.process = MemberProcess("kube-apiserver", choose_addresses(1)[0], directory)
+        self.url = f"https://{self.process.endpoint}"
+        cert, key = self._authority.issue("server", [HOST])
+        (directory / "tokens").write_text(f"{self._token},admin,1,system:masters\n")
+        self._command = [
+            *(str(PROGRAM), f"--etcd-servers={','.join(stores)}", "--etcd-compaction-interval=10s"),
+            *(f"--bind-address={HOST}", f"--advertise-address={HOST}", f"--secure-port={self.process.address.client}"),
+            *(f"--tls-cert-file={cert}", f"--tls-private-key-file={key}", f"--token-auth-file={directory}/tokens"),
+            *(f"--service-account-key-file={cert}", f"--service-account-signing-key-file={key}"),
+            *(f"--service-account-issuer={self.url}", "--service-cluster-ip-range=192.0.2.0/24"),
+            *("--endpoint-reconciler-type=none", "--anonymous-auth=false", *flags),
+        ]
+
+    def __enter__(self) -> Self:
+        with contextlib.ExitStack() as failed:
+            failed.callback(self.process.kill)
+            self.process.launch(self._command)
+            self.until(self._is_ready, "the API server is ready")
+            failed.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.kill()
+
+    def _is_ready(self) -> bool:
+        with contextlib.suppress(requests.RequestException), self.session() as session:
+            return all(session.get(self.url + path, timeout=5).ok for path in ("/readyz", "/api/v1/namespaces/default"))
+        return False
+
+    def session(self) -> requests.Session:
+        """A client with all permissions."""
+        session = requests.Session()
+        session.trust_env, session.verify = False, str(self._authority.ca_file)
+        session.headers["Authorization"] = f"Bearer {self._token}"
+        return session
+
+    def until(self, condition: Callable[[], bool], what: str) -> None:
+        deadline = time.monotonic() + MAX_WAIT
+        while not condition():
+            assert self.process.pid and time.monotonic() < deadline, f"still not: {what}\n{self.process.log_tail()}"
+            time.sleep(0.25)
+
+
+class Churn:
+    """Writers that create, replace and delete config maps, and a watch of them that never lists again."""
+
+    def __init__(self, server: ApiServer, writers: int = 4, pause: float = 0.02) -> None:
+        """`pause`: seconds between two writes of a writer."""
+        self._server, self._url, self._pause = server, server.url + OBJECTS, pause
+        self._stop_writing, self._stop_watching = threading.Event(), threading.Event()
+        self.acknowledged: list[tuple[float, tuple[str, str]]] = []  # The time, and the change: see `_change`.
+        self.failures = 0
+        self.events: list[tuple[str, Any]] = []
+        version = self._list()[1]
+        self._threads = ThreadPoolExecutor(writers + 1)
+        self._watcher = self._threads.submit(self._watch, version)
+        self._writers = [self._threads.submit(self._write, number) for number in range(writers)]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop_writing.set()
+        self._stop_watching.set()
+        self._threads.shutdown()
+
+    def advance(self, writes: int) -> None:
+        """Wait for this number of further acknowledged writes."""
+        wanted = len(self.acknowledged) + writes
+        self._until(lambda: len(self.acknowledged) >= wanted, f"{writes} further writes")
+
+    def check(self) -> str:
+        """End the load, and return a summary. The watch must have each write once, in order, and agree with a list."""
+        self._stop_writing.set()
+        for writer in self._writers:
+            writer.result()
+        written = {change for _, change in self.acknowledged}
+        self._until(lambda: written <= {_change(*each) for each in self.events[:]}, "the watch has each write")
+        self._until(lambda: self._watched() == self._list()[0], "the watch and a list have the same objects")
+        versions = [int(each["metadata"]["resourceVersion"]) for _, each in self.events]
+        assert versions == sorted(set(versions)), "the watch has events twice, or out of order"
+        assert len(versions) <= len(written) + self.failures, "the watch has changes that no writer has made"
+        pause = max(later - earlier for earlier, later in pairwise(sorted(at for at, _ in self.acknowledged)))
+        return f"{len(written)} writes, {self.failures} failed, {len(versions)} events; longest pause {pause:.2f} s"
+
+    def _until(self, condition: Callable[[], bool], what: str) -> None:
+        threads = (self._watcher, *self._writers)  # `result` raises the error of a thread.
+        self._server.until(lambda: any(each.result() for each in threads if each.done()) or condition(), what)
+
+    def _watched(self) -> dict[str, Any]:
+        last = {each["metadata"]["name"]: (kind, each) for kind, each in self.events[:]}
+        return {name: (each["metadata"], each["data"]) for name, (kind, each) in last.items() if kind != "DELETED"}
+
+    def _list(self) -> tuple[dict[str, Any], str]:
+        """All objects, and the list's version. A list may come from a cache, so each object is read from the store."""
+        with self._server.session() as session:
+            listed = session.get(self._url, timeout=60).json()
+            names = [each["metadata"]["name"] for each in listed["items"]]
+            stored = {name: session.get(f"{self._url}/{name}", timeout=60).json() for name in names}
+        objects = {name: (each["metadata"], each.get("data")) for name, each in stored.items()}
+        return objects, listed["metadata"]["resourceVersion"]
+
+    def _write(self, writer: int) -> None:
+        dice, known, uncertain, numbers = Random(writer), {}, set(), count()
+        with self._server.session() as session:
+            while not self._stop_writing.wait(self._pause):
+                name = f"w{writer}-{dice.randrange(NAMES_PER_WRITER)}"
+                url, data = f"{self._url}/{name}", {"number": str(next(numbers)), "padding": "x" * 1000}
+                old = known.get(name)
+                if old is None:
+                    method, url, body = "POST", self._url, {"metadata": {"name": name}, "data": data}
+                elif dice.random() < 0.2:
+                    method, body = "DELETE", {"preconditions": {"resourceVersion": old["metadata"]["resourceVersion"]}}
+                else:
+                    method, body = "PUT", old | {"data": data}
+                reply = session.request(method, url, json=body, timeout=MAX_WAIT)
+                if reply.ok:
+                    known[name] = new = None if method == "DELETE" else reply.json()
+                    self.acknowledged.append((time.monotonic(), _change("" if new else "DELETED", new or old)))
+                    uncertain.discard(name)
+                    continue
+                self.failures += 1
+                if reply.status_code in (404, 409):
+                    assert name in uncertain, f"{name} differs from its last acknowledged write: {reply.text}"
+                    found = session.get(f"{self._url}/{name}", timeout=MAX_WAIT)
+                    known[name] = found.json() if found.ok else None
+                uncertain.add(name)
+
+    def _watch(self, version: str) -> None:
+        with self._server.session() as session:
+            while not self._stop_watching.is_set():
+                query = {"watch": "1", "resourceVersion": version, "timeoutSeconds": "3"}
+                with session.get(self._url, params=query, stream=True, timeout=MAX_WAIT) as reply:
+                    assert reply.ok, f"the watch can't continue: {reply.text}"
+                    for event in map(json.loads, reply.iter_lines(None)):
+                        assert event["type"] != "ERROR", f"the watch can't continue: {event['object']}"
+                        self.events.append((event["type"], event["object"]))
+                        version = event["object"]["metadata"]["resourceVersion"]
+
+
+def _change(kind: str, changed: Any) -> tuple[str, str]:
+    """Identifies a change. The reply to a deletion has no version."""
+    return changed["metadata"]["uid"], kind if kind == "DELETED" else changed["metadata"]["resourceVersion"]

@@ -7,6 +7,7 @@ import json
 import re
 import shlex
 import shutil
+import ssl
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from random import Random
@@ -31,11 +32,13 @@ from ostraka.errors import (
     Refused,
     Unauthenticated,
 )
-from ostraka.harness.cluster import SERVE, MemberProcess, choose_addresses
+from ostraka.harness.cluster import SERVE, Cluster, MemberProcess, choose_addresses
 from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.copier import Copier
+from ostraka.mirror.snapshots import load
 from ostraka.mirror.switch import Switchover
 from tests.backup.test_migration import ETCD, TTL, cluster, tool
+from tests.certificates import Authority
 from tests.client.proxy import Proxy
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
@@ -179,6 +182,21 @@ async def test_a_copier_continues_after_a_compaction_but_not_with_another_source
         assert (await site.new.get("b")).value == b"3"
 
 
+async def test_a_compaction_during_the_load_needs_no_second_snapshot(tmp_path, monkeypatch):
+    async def load_slowly(snapshot, target):
+        for _ in range(3):
+            revision = (await site.old.put("k", "v")).revision
+        async with site.old.watch("k", start_revision=revision) as watch:
+            await anext(watch)  # etcd serves all watches of the past together, so it has served the copier's, too.
+        await site.old.compact(revision)
+        await load(snapshot, target)
+
+    monkeypatch.setattr("ostraka.mirror.snapshots.load", load_slowly)
+    async with Site(tmp_path) as site:
+        await Switchover(site.copier(), 30).run()
+        assert (await site.new.get("k")).version == 3
+
+
 def switch_with(copier, fault, max_pause=30):
     """A switch that calls `fault` in place of opening the mirror."""
     send = copier.target.send
@@ -254,6 +272,22 @@ async def test_a_switch_finds_a_wrong_value_before_and_during_the_pause(tmp_path
         with pytest.raises(NotExecuted, match="b'k' differs"):
             await Switchover(site.copier(), 30).run()
         assert site.lines[-1].startswith("comparing all keys")
+
+
+def test_each_side_has_its_own_certificates(tmp_path):
+    words = ["mirror", "switch", "--timeout", "30", "--max-pause", "30"]
+    with ExitStack() as started:
+        for option, prefix, command in (("--from", "--from-", ETCD), ("--endpoints", "--", SERVE)):
+            authority = Authority(tmp_path / option)
+            ca, cert, key = map(str, (authority.ca_file, *authority.issue("root", ["127.0.0.1"])))
+            context = ssl.create_default_context(cafile=ca)
+            context.load_cert_chain(cert, key)
+            names = (f"cert-file={cert}", f"key-file={key}", f"trusted-ca-file={ca}", "client-cert-auth")
+            flags = [f"--{side}{name}" for side in ("", "peer-") for name in names]
+            made = started.enter_context(Cluster(tmp_path / option, 1, command=command, flags=flags, tls=context))
+            made.start()
+            words += [option, *made.endpoints, f"{prefix}cacert", ca, f"{prefix}cert", cert, f"{prefix}key", key]
+        assert main(words) == 0
 
 
 def test_the_commands_of_the_manual(tmp_path, capsys):

@@ -45,7 +45,7 @@ class Move(contextlib.AsyncExitStack):
         return self.push_async_exit(AsyncClient(endpoints, timeout=60))
 
     async def start(self, command: str) -> asyncio.subprocess.Process:
-        words = ["mirror", command, "--endpoints", ",".join(self.new.endpoints)]
+        words = ["mirror", command, "--timeout", "20", "--endpoints", ",".join(self.new.endpoints)]
         words += [] if command == "finish" else ["--from", ",".join(self.old.endpoints)]
         process = await asyncio.create_subprocess_exec(*SERVE[:-1], *words, env=environment())
         self.push_async_callback(kill, process)

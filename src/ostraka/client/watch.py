@@ -272,7 +272,7 @@ class AsyncWatch(Generic[Item]):
         until = until if deadline is None else min(until, deadline)
         token = await self._tokens.next(until)
         endpoint = await self._calls.for_stream(until)
-        stream = ResponseStream(endpoint.name, loop)
+        stream = ResponseStream(endpoint.name, loop, MAX_BUFFERED_BYTES)
         stream.call = endpoint.stream(WATCH, stream, token)
         self._request.start_revision = self._next
         stream.call.send(etcd.WatchRequest(create_request=self._request).SerializeToString())
@@ -343,8 +343,10 @@ class ResponseStream:
 
     call: StreamCall
 
-    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, endpoint: str, loop: asyncio.AbstractEventLoop, max_bytes: int) -> None:
+        """`max_bytes`: the size of unread messages above which no more are received."""
         self.endpoint: Final = endpoint
+        self._max_bytes: Final = max_bytes
         self.created = False
         self.outcome: Outcome | None = None
         self._loop: Final = loop
@@ -367,7 +369,7 @@ class ResponseStream:
             await self._waiter
         message = self._messages.popleft()
         self._size -= len(message)
-        if self._paused and self._size < MAX_BUFFERED_BYTES // 2:
+        if self._paused and self._size < self._max_bytes // 2:
             self._paused = False
             self.call.resume()
         return message
@@ -385,7 +387,7 @@ class ResponseStream:
         """Implement `Caller.on_message`."""
         self._messages.append(message)
         self._size += len(message)
-        if self._size > MAX_BUFFERED_BYTES and not self._paused:
+        if self._size > self._max_bytes and not self._paused:
             self._paused = True
             self.call.pause()
         self._wake()

@@ -25,6 +25,7 @@ MIN_PART_BYTES: Final = 256
 MAX_PAGE_KEYS: Final = 2000
 PAGE_BYTES: Final = 2 << 20  # A page of keys that is smaller is followed by a longer one.
 MAX_PARALLEL_CALLS: Final = 200
+MAX_UNCOPIED_BYTES: Final = 256 << 20  # Maximum size of received changes that wait for the mirror.
 
 _ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 
@@ -47,10 +48,10 @@ class Side:
     async def read(self, path: str, request: Any) -> Any:
         return self._checked(await self.calls.unary(path, request, writes=False))
 
-    async def range(self, key: bytes = FIRST_KEY, **fields: Any) -> Any:
+    async def range(self, key: bytes = FIRST_KEY, timeout: float | None = None, **fields: Any) -> Any:
         metadata = UNCOUNTED if "limit" in fields else ()
         request = etcd.RangeRequest(key=key, **fields)
-        return self._checked(await self.calls.unary(RANGE, request, writes=False, metadata=metadata))
+        return self._checked(await self.calls.unary(RANGE, request, timeout, writes=False, metadata=metadata))
 
     async def read_revision(self) -> int:
         return int((await self.range()).header.revision)
@@ -108,8 +109,8 @@ class Source(Side):
             return []
         return [each.name for each in (*sharded.keyspaces, *buckets.buckets)]
 
-    async def changes(self, after: int) -> AsyncGenerator[list[KeyValue]]:
-        """All changes after this revision, in whole revisions.
+    async def watch(self, after: int) -> ResponseStream:
+        """Begin to receive all changes after this revision. The caller must close the stream.
 
         Unlike a client's watch, it ends with its connection: the next one may lead to a restored cluster.
         """
@@ -117,32 +118,33 @@ class Source(Side):
         deadline = calls.loop.time() + calls.timeout
         token = await Tokens(calls, WATCH).next(deadline)
         endpoint = await calls.for_stream(deadline)
-        stream = ResponseStream(endpoint.name, calls.loop)
+        stream = ResponseStream(endpoint.name, calls.loop, MAX_UNCOPIED_BYTES)
         stream.call = endpoint.stream(WATCH, stream, token)
         # It begins one revision early: etcd before 3.5.16 omits the deletions of a compacted first revision.
         create = etcd.WatchCreateRequest(key=FIRST_KEY, range_end=OPEN_END, start_revision=after, fragment=True)
         stream.call.send(etcd.WatchRequest(create_request=create).SerializeToString())
+        return stream
+
+    async def changes(self, stream: ResponseStream, after: int) -> AsyncGenerator[list[KeyValue]]:
+        """The changes of a watch that come after this revision, in whole revisions."""
         pairs: list[KeyValue] = []
-        try:
-            while (message := await stream.next()) is not None:
-                response = self._checked(etcd.WatchResponse.FromString(message))
-                if response.canceled:
-                    raise NotExecuted(f"{endpoint.name} has ended the watch: {response.cancel_reason or 'compacted'}")
-                pairs += [
-                    stored_pair(each.kv, each.kv.mod_revision, each.type == EventKind.DELETE)
-                    for each in response.events
-                    if each.kv.mod_revision > after
-                ]
-                if pairs and not (response.fragment or stream.has_messages):
-                    yield pairs
-                    pairs = []
-                elif response.fragment and pairs and pairs[0].mod_revision < (last := pairs[-1].mod_revision):
-                    yield [each for each in pairs if each.mod_revision < last]
-                    pairs = [each for each in pairs if each.mod_revision == last]
-            assert stream.outcome is not None, "the stream has ended"
-            raise NotExecuted(f"the watch has ended: {error_of(endpoint.name, stream.outcome, writes=False)}")
-        finally:
-            stream.close()
+        while (message := await stream.next()) is not None:
+            response = self._checked(etcd.WatchResponse.FromString(message))
+            if response.canceled:
+                raise NotExecuted(f"{stream.endpoint} has ended the watch: {response.cancel_reason or 'compacted'}")
+            pairs += [
+                stored_pair(each.kv, each.kv.mod_revision, each.type == EventKind.DELETE)
+                for each in response.events
+                if each.kv.mod_revision > after
+            ]
+            if pairs and not response.fragment and (len(pairs) >= MAX_PAGE_KEYS or not stream.has_messages):
+                yield pairs
+                pairs = []
+            elif response.fragment and pairs and pairs[0].mod_revision < (last := pairs[-1].mod_revision):
+                yield [each for each in pairs if each.mod_revision < last]
+                pairs = [each for each in pairs if each.mod_revision == last]
+        assert stream.outcome is not None, "the stream has ended"
+        raise NotExecuted(f"the watch has ended: {error_of(stream.endpoint, stream.outcome, writes=False)}")
 
 
 class Target(Side):

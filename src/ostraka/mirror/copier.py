@@ -11,10 +11,11 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from typing import Any, Final
 
 from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.watch import ResponseStream
 from ostraka.database.mirror.actions import OPEN, Append, Claim, CompactHistory, Phase, ReportLag
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupported, OstrakaError, Refused
@@ -25,6 +26,7 @@ POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least betw
 POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
 TAKEOVER_POLLS = 5  # Polls without a step of the present copier, after which a waiting one takes over.
 STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the watch is created again.
+COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its keys.
 MAX_LAG_SAMPLES: Final = 3600
 _EPOCH_BITS: Final = 32
 
@@ -109,17 +111,23 @@ class Copier:
 
     async def copy_during(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Copy in the claimed epoch. Start `work` when the mirror is loaded, and end with it."""
+        await _until_first(self._copy(work), _poll(self._sample_source), self._report_lag())
 
-        async def copy() -> None:
-            if await self._needs_snapshot():
+    async def _copy(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        source, target = self.source, self.target
+        loads = await self._needs_snapshot()
+        # The watch begins before the load. Otherwise a source that compacts during each load would never be reached.
+        after = await source.read_revision() if loads else target.revision
+        with closing(await source.watch(after)) as stream:
+            if loads:
                 self.report("loading a snapshot of the source")
-                await snapshots.load(await snapshots.download(self.source), self.target)
+                await snapshots.load(await snapshots.download(source), target)
+            if target.revision < after:
+                raise NotExecuted("the snapshot came from a member that lags behind")
             await self._copy_compaction()  # A full mirror needs it before it can accept changes.
-            self._copied = self.target.revision
+            self._copied = target.revision
             polls = (self.copy_leases, self.copy_users, self._copy_compaction, self._clear_old_alarms)
-            await _until_first(work(), self._copy_changes(), self._detect_stall(), *map(_poll, polls))
-
-        await _until_first(copy(), _poll(self._sample_source), self._report_lag())
+            await _until_first(work(), self._copy_changes(stream), self._detect_stall(), *map(_poll, polls))
 
     async def _needs_snapshot(self) -> bool:
         """True if the source lacks the next changes. Raises Refused if it had other keys at the mirror's revision."""
@@ -129,13 +137,15 @@ class Copier:
         if target.status.phase == Phase.LOADING or await source.is_compacted(target.revision):
             return True
         for query in ({"key": target.status.last_key or FIRST_KEY}, {"range_end": OPEN_END, "count_only": True}):
-            theirs, ours = [await side.range(revision=target.revision, **query) for side in (source, target)]
+            theirs, ours = [
+                await side.range(timeout=COUNT_TIMEOUT, revision=target.revision, **query) for side in (source, target)
+            ]
             if (theirs.count, theirs.kvs) != (ours.count, ours.kvs):
                 raise snapshots.other_history()
         return False
 
-    async def _copy_changes(self) -> None:
-        async with aclosing(self.source.changes(self._copied)) as changes:
+    async def _copy_changes(self, stream: ResponseStream) -> None:
+        async with aclosing(self.source.changes(stream, self._copied)) as changes:
             async for pairs in changes:
                 for batch in snapshots.batches(pairs):
                     # Known leases are read, too: a client may have granted the same id again, with another TTL.

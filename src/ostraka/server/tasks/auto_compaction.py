@@ -13,6 +13,7 @@ from collections import deque
 from typing import Final
 
 from ostraka.database.commands import Command, Compact, DatabaseStatus, ReadStatus, Sweep, encode
+from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
@@ -77,7 +78,9 @@ class AutoCompaction:
         revision = self._revisions.compactable(status.revision, now)
         if member.group.role != "leader" or self._proposal_pending:
             return
-        if revision > max(status.compact_revision, 0) and self._needed(status):
+        mirror = member.query(ReadMirror())  # A mirror compacts only when its source does.
+        may_compact = mirror is not None and mirror.phase not in CLOSED
+        if may_compact and revision > max(status.compact_revision, 0) and self._needed(status):
             self._propose(member.access.for_server(Compact(revision)))
         elif status.is_sweeping:
             self._propose(Sweep())

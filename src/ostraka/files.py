@@ -50,22 +50,36 @@ class WholeFile:
             self.file.close()
         self.temporary.unlink(missing_ok=True)
 
-    def finish(self) -> int:
-        """Make the file durable under its name, in place of an existing one. Returns its size. Raises OSError."""
+    def finish(self, replaces: bool = True) -> int:
+        """Make the file durable under its name, and return its size. Raises OSError.
+
+        `replaces`: an existing file is replaced. Otherwise it causes FileExistsError.
+        """
         self.file.flush()
         os.fsync(self.file.fileno())
         size = self.file.tell()
-        if sys.platform == "win32":  # There, an open file can't be renamed, and a directory can't be synced.
+        if sys.platform == "win32":  # There, an open file can't be renamed.
             self.file.close()
+        if replaces or not self._link():
             self.temporary.replace(self._path)
-        else:
-            self.temporary.replace(self._path)
-            sync_directory(self._path.parent)
+        sync_directory(self._path.parent)
         return size
+
+    def _link(self) -> bool:
+        """Give the file its name, unless another one has it. False: this file system has no hard links."""
+        try:
+            os.link(self.temporary, self._path)
+        except OSError:
+            if self._path.exists():
+                raise FileExistsError(errno.EEXIST, "This file exists", str(self._path)) from None
+            return False
+        return True
 
 
 def sync_directory(path: Path) -> None:
     """Make the names of new files in a directory durable. Raises OSError."""
+    if sys.platform == "win32":  # There, a directory can't be synced.
+        return
     descriptor = os.open(path, os.O_RDONLY)
     try:
         fsync_directory(descriptor)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import io
+import os
 import re
 from collections.abc import Iterator
 from typing import BinaryIO, Final
@@ -38,7 +39,7 @@ def read_lines(file: BinaryIO, limit: int = -1) -> Iterator[str]:
     Raises UnicodeError for invalid bytes, and ValueError for a line with `limit` characters.
     """
     file.flush()
-    with open(file.fileno(), "rb", closefd=False) as data:
+    with open(os.dup(file.fileno()), "rb") as data:  # Closing the wrapper below closes its file.
         data.seek(0)
         with io.TextIOWrapper(data, _encoding_of(data.peek(4)), "surrogateescape") as text:
             while line := text.readline(limit):

@@ -178,7 +178,8 @@ def test_settings_and_keys_mean_the_same_in_each_form(save, tmp_path):
 def test_the_backup_of_a_bucket_means_the_same_in_each_form(save, tmp_path):
     bucket, pair = etcd.Bucket(name="hits", type="counter"), etcd.BucketPair(key=b"home")
     (tmp_path / "hits.jsonl").write_bytes(save(b"".join(bucket_file.lines(bucket, [pair])).decode()))
-    assert bucket_file.read(tmp_path / "hits.jsonl") == (bucket, [pair])
+    settings, pairs = bucket_file.read(tmp_path / "hits.jsonl")
+    assert (settings, list(pairs)) == (bucket, [pair])
 
 
 @pytest.mark.parametrize("words", [["serve", "--config-file"], ["bucket", "restore", "--endpoints=unix://none", "b"]])

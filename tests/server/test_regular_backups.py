@@ -10,6 +10,7 @@ import pytest
 
 from ostraka.backup.directory import BackupReport
 from ostraka.model.ids import SECOND
+from ostraka.node.timeline import Timeline
 from ostraka.server.tasks import regular_backups
 from ostraka.server.tasks.regular_backups import RegularBackups
 
@@ -35,6 +36,7 @@ def world(monkeypatch):
     )
     host = SimpleNamespace(
         stopped=False,
+        timeline=Timeline(),
         flush=lambda done: done(),
         attempt=lambda act: act(),
         metrics=SimpleNamespace(backups_failed=0, backups_saved=0),
@@ -47,7 +49,7 @@ def world(monkeypatch):
     settings = SimpleNamespace(directory=Path("backups"), interval=3600 * SECOND, keep=24)
     config = SimpleNamespace(data_dir=Path("data"), backups=settings, name="a")
     host.flusher = host
-    found.backups = RegularBackups(SimpleNamespace(host=host, keyspaces=keyspaces, buckets=None), config)
+    found.backups = RegularBackups(SimpleNamespace(id=1, host=host, keyspaces=keyspaces, buckets=None), config)
     return found
 
 

@@ -247,6 +247,10 @@ class BboltFile:
                 raise self._damaged(self._root, f"{name!r} is not a bucket")
             yield name, self._bucket_rows(value)
 
+    def rows(self, bucket: bytes) -> Iterator[Row]:
+        """The rows of one bucket. A missing bucket has none."""
+        return dict(self.buckets()).get(bucket, iter(()))
+
     def blocks(self) -> Iterator[memoryview]:
         """The bytes of all pages, in blocks."""
         with memoryview(self.data) as data:

@@ -15,7 +15,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
 from ostraka.api import etcd
 from ostraka.errors import Refused
-from ostraka.text import decode_text
+from ostraka.text import read_lines
 
 FORMAT: Final = 1
 SUFFIX: Final = ".jsonl"
@@ -32,18 +32,35 @@ def lines(bucket: Any, pairs: Iterable[Any]) -> Iterator[bytes]:
     yield _line({"keys": count})
 
 
-def read(path: Path) -> tuple[Any, list[Any]]:
-    """The saved bucket's settings, and all its pairs. Raises Refused for an incomplete or damaged file, and OSError."""
+def check(path: Path) -> tuple[Any, int]:
+    """Read a whole file. Returns the bucket's settings, and the number of its keys. Raises as `read` does."""
+    settings, pairs = read(path)
+    return settings, sum(1 for _ in pairs)
+
+
+def read(path: Path) -> tuple[Any, Iterator[Any]]:
+    """The saved bucket's settings, and its pairs. Raises OSError, or Refused on reaching damage or an early end."""
+    messages = _messages(path)
+    return next(messages), messages
+
+
+def _messages(path: Path) -> Iterator[Any]:
     try:
-        text = decode_text(path.read_bytes(), "strict")
-        first, *rest, last = [json.loads(line) for line in text.split("\n") if line.strip()]
-        if first["ostraka_bucket_backup"] > FORMAT:
-            raise Refused(
-                f"{path} was saved by a newer version of Ostraka: restore it with that version; nothing was written"
-            )
-        pairs = [ParseDict(each, etcd.BucketPair()) for each in rest]
-        if last["keys"] == len(pairs):
-            return ParseDict(first["bucket"], etcd.Bucket(), ignore_unknown_fields=True), pairs
+        with path.open("rb") as file:
+            documents = (json.loads(line) for line in read_lines(file) if line.strip())
+            first: Any = next(documents, {})
+            if first["ostraka_bucket_backup"] > FORMAT:
+                raise Refused(
+                    f"{path} was saved by a newer version of Ostraka: restore it with that version; nothing was written"
+                )
+            yield ParseDict(first["bucket"], etcd.Bucket(), ignore_unknown_fields=True)
+            last: Any = next(documents, {})
+            count = 0
+            for following in documents:
+                yield ParseDict(last, etcd.BucketPair())
+                last, count = following, count + 1
+            if last["keys"] == count:
+                return
     except (ValueError, TypeError, KeyError, ParseError, RecursionError):
         pass
     raise Refused(f"{path} is no complete backup of a bucket: use another one; nothing was written")

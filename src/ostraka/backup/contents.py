@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
@@ -13,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile
-from ostraka.errors import Corruption
+from ostraka.errors import Corruption, StorageError
 
 DIGEST_BYTES: Final = 32
 
@@ -71,39 +72,52 @@ def changes(file: BboltFile, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[Ke
 
 def newest_pairs(file: BboltFile) -> Iterator[Any]:
     """All keys that exist at the backup's revision, each as etcd's `KeyValue`. Raises Corruption."""
-    last = {change.pair.key: (change.revision, change.sub) for change in _history(file)}
-    for change in _history(file):
-        if not change.is_deletion and last[change.pair.key] == (change.revision, change.sub):
+    positions = _newest_positions(changes(file, file.rows(b"key")))
+    wanted = next(positions, None)
+    for position, change in enumerate(changes(file, file.rows(b"key"))):
+        if position == wanted:
             yield change.pair
+            wanted = next(positions, None)
 
 
-def _history(file: BboltFile) -> Iterator[KeyChange]:
-    for name, rows in file.buckets():
-        if name == b"key":
-            yield from (change for change in changes(file, rows) if change.pair.key)
+def _newest_positions(history: Iterator[KeyChange]) -> Iterator[int]:
+    """The position of each existing key's last change, in order. SQLite sorts in files, so the keys need no memory."""
+    import sqlite3  # A server imports this module, too, but never comes here.
+
+    rows = ((each.pair.key, position, each.is_deletion) for position, each in enumerate(history) if each.pair.key)
+    try:
+        with closing(sqlite3.connect("", check_same_thread=False)) as database:
+            database.execute("CREATE TABLE history (key, position, is_deletion)")
+            database.executemany("INSERT INTO history VALUES (?, ?, ?)", rows)
+            # In SQLite, `is_deletion` is that of the row with the maximum.
+            newest = database.execute("SELECT max(position), is_deletion FROM history GROUP BY key ORDER BY 1")
+            yield from (position for position, is_deletion in newest if not is_deletion)
+    except sqlite3.OperationalError as error:
+        raise StorageError(f"the backup's keys can't be sorted: {error}: set TMPDIR to a disk with room") from error
 
 
 def summary(file: BboltFile) -> Summary:
     """Read the whole backup, and check all its pages. Raises Corruption."""
-    checksum = revision = 0
-    keys: set[bytes] = set()
+    checksum = revision = keys = 0
+    last = b""  # The key of the last row that was read.
 
     def read(rows: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-        nonlocal checksum
+        nonlocal checksum, last
         for row in rows:
             checksum = google_crc32c.extend(checksum, b"".join(row))
+            last = row[0]
             yield row
 
     for name, rows in file.buckets():
         checksum = google_crc32c.extend(checksum, name)
         if name == b"key":
-            for change in changes(file, read(rows)):
-                revision = change.revision
-                (keys.discard if change.is_deletion else keys.add)(change.pair.key)
+            last = b""
+            keys = sum(1 for _ in _newest_positions(changes(file, read(rows))))
+            revision = int.from_bytes(last[:8], "big")
         elif name == b"meta":
             compacted = dict(read(rows)).get(b"scheduledCompactRev", b"")
             revision = max(revision, int.from_bytes(compacted[:8], "big"))
         else:
             for _ in read(rows):
                 pass
-    return Summary(checksum, revision, len(keys), file.size)
+    return Summary(checksum, revision, keys, file.size)

@@ -2,7 +2,7 @@
 
 Follows:  etcd 3.5 to 3.7, `server/storage/schema` and `server/storage/mvcc`.
 Departs:  the file has no members, since a restored cluster has new ones. It has no cluster version, so that every etcd
-          from 3.5 on can restore it.
+          from 3.5 on can restore it. It may have `own_buckets`.
 Evidence: tests/backup/test_migration.py.
 
 The server runs this module in a separate process (`python -m ostraka.backup.export`), which reads the files of the
@@ -22,6 +22,7 @@ from ostraka.api.packing import pack_key_value, varint
 from ostraka.backup import bbolt
 from ostraka.backup.bbolt import Buckets, Row
 from ostraka.backup.low_priority import lower_priority, paced
+from ostraka.backup.own_buckets import own_buckets
 from ostraka.backup.users import auth_rows, role_rows, user_rows
 from ostraka.database import lease, mvcc
 from ostraka.database.access.auth import AuthState
@@ -84,6 +85,7 @@ def _buckets(state: MemberState) -> Buckets:
         (b"members", ()),
         (b"members_removed", ()),
         (b"meta", _meta(state.applied, state.database)),
+        *own_buckets(table, users),
     )
 
 

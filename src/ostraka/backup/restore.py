@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile, Row
 from ostraka.backup.contents import changes
+from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.revisions import first_bump
 from ostraka.backup.users import restore_users
 from ostraka.database import compaction, lease, mvcc
@@ -67,6 +68,9 @@ def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | 
         elif name in access:
             access[name] = list(rows)
     restore_users(AuthState(TrackedTable(table)), file, access[b"auth"], access[b"authRoles"], access[b"authUsers"])
+    for key, row in restored_objects(file):
+        table.put(key, row)
+        commit()
     restored.users = len(access[b"authUsers"])
     restored.old_revision = max(restored.old_revision, state.compact_revision)
     state.revision = restored.old_revision

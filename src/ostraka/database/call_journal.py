@@ -13,7 +13,7 @@ from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import Index
 
 OBJECT_ROWS: Final = b"\0w", b"\0x"
-"""The rows with the state of all objects. Backups and comparisons of members leave them out."""
+"""The rows with the state of all objects. Comparisons of members leave them out."""
 JOURNAL: Final = b"\0wj"
 """This and the index of a log entry are the key of a row with the entry's calls."""
 

@@ -74,12 +74,13 @@ class RegularBackups:
         if failure:
             counts.backups_failed += 1
             log.error("the regular backup failed: %s", failure)
+            self._record("could not save a regular backup: its log has the reason", warning=True)
             pause = self._retry_pause()
         else:
             report = msgspec.json.decode(self._output, type=BackupReport)
             if report.saved:
                 counts.backups_saved += 1
-                log.info("backup saved: %s, %d bytes", report.saved, report.size)
+                self._record(f"has saved the backup {report.saved}, {report.size} bytes")
             # After a backup of the default keyspace, the others are due in any case.
             self._keyspace_interval = interval / SECOND / (2 if report.saved else 1)
             if (keyspaces := self._member.keyspaces) is not None:
@@ -146,9 +147,14 @@ class RegularBackups:
         if failure:
             self._member.host.metrics.backups_failed += 1
             log.error("the regular backup of the %s failed: %s", what, failure)
+            self._record("could not save a regular backup: its log has the reason", warning=True)
             self._pause = min(self._pause, self._retry_pause())
         elif saved := msgspec.json.decode(report, type=BackupReport).saved:
-            log.info("backup saved: %s", saved)
+            self._record(f"has saved the backup {saved}")
+
+    def _record(self, text: str, warning: bool = False) -> None:
+        timeline = self._member.host.timeline
+        timeline.record("backup", f"{timeline.name(self._member.id)} {text}", warning)
 
     def _retry_pause(self) -> Duration:
         return min(self._settings.interval // 10, MAX_RETRY_INTERVAL)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any, Final
 
 from ostraka.api import etcd
@@ -19,6 +23,7 @@ from ostraka.files import WholeFile
 
 LIST: Final = "/ostraka.v1.Buckets/List"
 BATCH_BYTES: Final = 512 << 10  # The size of the requests that restore a large value.
+MAX_PARALLEL_KEYS: Final = 32
 SEARCHES: Final = 10
 UNREACHABLE_PAUSE: Final = 0.5  # Seconds between two checks for members that can't be reached.
 SEARCH_PAUSE: Final = 0.05  # Seconds between two searches for a bucket.
@@ -40,13 +45,7 @@ def save(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     try:
         with open_client(options) as client:
-            bucket = find_bucket(client, options.bucket)
-            with WholeFile(options.file) as new:
-                count = -2  # The first and the last line have no key.
-                for line in bucket_file.lines(bucket, _all_pairs(client, bucket, options.read)):
-                    new.file.write(line)
-                    count += 1
-                new.finish()
+            count = save_bucket(client, find_bucket(client, options.bucket), options.file, options.read)
     except OSError as error:
         print(f"ostraka bucket save: {error}; nothing was saved", file=sys.stderr)
         return NOT_DONE
@@ -54,6 +53,20 @@ def save(arguments: Sequence[str]) -> int:
         return print_error(error)
     print(f"{count} keys of the bucket {options.bucket} are saved")
     return DONE
+
+
+def save_bucket(
+    client: Client, bucket: Any, path: Path, read: int = 0, on_keys: Callable[[int], None] = lambda count: None
+) -> int:
+    """Write the backup of a `Bucket`, and return the number of its keys. Raises OstrakaError, OSError."""
+    with WholeFile(path) as new:
+        count = -2  # The first and the last line have no key.
+        for line in bucket_file.lines(bucket, _all_pairs(client, bucket, read)):
+            new.file.write(line)
+            count += 1
+            on_keys(int(count > 0))
+        new.finish()
+    return count
 
 
 def restore(arguments: Sequence[str]) -> int:
@@ -69,8 +82,8 @@ def restore(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     try:
-        saved, pairs = bucket_file.read(options.file)
-        with open_client(options) as client:
+        with _regular_file(options.file) as path, open_client(options) as client:
+            saved, count = bucket_file.check(path)
             found = _found_or_created(client, options.bucket, saved)
             if found.type != saved.type:
                 raise Refused(
@@ -79,14 +92,26 @@ def restore(arguments: Sequence[str]) -> int:
                 )
             if next(_pairs(client, options.bucket), None) is not None:
                 raise Refused(f"the bucket {options.bucket} has keys already: create a new one; nothing was written")
-            _put_all(client, options.bucket, pairs)
+            _put_all(client, options.bucket, bucket_file.read(path)[1])
     except OSError as error:
         print(f"ostraka bucket restore: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
     except OstrakaError as error:
         return print_error(error)
-    print(f"{len(pairs)} keys are restored to the bucket {options.bucket}")
+    print(f"{count} keys are restored to the bucket {options.bucket}")
     return DONE
+
+
+@contextmanager
+def _regular_file(path: Path) -> Iterator[Path]:
+    """This file, or a copy if it is a pipe, which can't be read twice."""
+    if path.is_file():
+        yield path
+        return
+    with path.open("rb") as pipe, NamedTemporaryFile() as copy:
+        shutil.copyfileobj(pipe, copy)
+        copy.flush()
+        yield Path(copy.name)
 
 
 def _found_or_created(client: Client, name: str, saved: Any) -> Any:
@@ -94,6 +119,11 @@ def _found_or_created(client: Client, name: str, saved: Any) -> Any:
     for bucket in client.call(LIST, etcd.BucketListRequest()).buckets:
         if bucket.name == name:
             return bucket
+    return create_bucket(client, name, saved)
+
+
+def create_bucket(client: Client, name: str, saved: Any) -> Any:
+    """Create a bucket with the settings of a saved one, and return its `Bucket`. Raises OstrakaError."""
     request = etcd.BucketCreateRequest(
         name=name,
         type=saved.type,
@@ -152,20 +182,33 @@ def _all_pairs(client: Client, bucket: Any, read: int) -> Iterator[Any]:
         raise Refused(f"the bucket {bucket.name} was deleted and created again meanwhile; no backup was saved")
 
 
-def _put_all(client: Client, bucket: str, pairs: Sequence[Any]) -> None:
+def _put_all(client: Client, bucket: str, pairs: Iterator[Any]) -> None:
     """Write all values. Raises OutcomeUnknown if only a part was written."""
+    count = 0
+    try:
+        for written in put_values(client, bucket, pairs):
+            count += written
+    except (OstrakaError, OSError) as error:
+        raise OutcomeUnknown(
+            f"{error}; at least {count} keys of the backup were written before, so restore it into a new bucket"
+        ) from error
+
+
+def put_values(client: Client, bucket: str, pairs: Iterator[Any]) -> Iterator[int]:
+    """Write all values, several at a time so that they share syncs. Yields the number of keys after each round."""
     target = client.bucket(bucket)
-    for count, pair in enumerate(pairs):
-        try:
-            for operation in _operations(pair.value, BATCH_BYTES - len(pair.key)):
-                try:
-                    target.change(pair.key, operation, b"", omit_value=True)
-                except Refused:  # Merges may have taken the value over a limit. Only root can restore it.
-                    target.change(pair.key, operation, b"", omit_value=True, restores=True)
-        except OstrakaError as error:
-            raise OutcomeUnknown(
-                f"{error}; {count} keys of the backup were written before, so restore it into a new bucket"
-            ) from error
+
+    def put(pair: Any) -> None:
+        for operation in _operations(pair.value, BATCH_BYTES - len(pair.key)):
+            try:
+                target.change(pair.key, operation, b"", omit_value=True)
+            except Refused:  # Merges may have taken the value over a limit. Only root can restore it.
+                target.change(pair.key, operation, b"", omit_value=True, restores=True)
+
+    sized = ((pair, pair.key, max(pair.ByteSize(), BATCH_BYTES // MAX_PARALLEL_KEYS)) for pair in pairs)
+    with ThreadPoolExecutor(MAX_PARALLEL_KEYS) as threads:
+        for batch in _batches(sized, BATCH_BYTES):
+            yield len(list(threads.map(put, batch)))
 
 
 def _operations(value: Any, room: int) -> Iterator[Any]:

@@ -6,7 +6,6 @@ member forwards the data. With a slow client, the member also reads from that pr
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
@@ -39,8 +38,6 @@ IDLE_TIMEOUT: Final[Duration] = 60 * SECOND
 
 _SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 _NOT_HERE: Final = (Status.UNIMPLEMENTED, "ostraka: this member has its data only in memory, so it can't save a backup")
-
-log = logging.getLogger("ostraka.server")
 
 
 class Source(Protocol):
@@ -186,9 +183,10 @@ class _Stream:
             self._source.resume()
 
     def _ended(self, failure: str) -> None:
-        if failure:
-            log.warning("a backup for a client failed: %s", failure)
-        elif self._unsent:
+        member = self._snapshots.member
+        text = f"could not send a backup to a client: {failure}" if failure else "has sent a backup to a client"
+        member.host.timeline.record("backup", f"{member.host.timeline.name(member.id)} {text}", bool(failure))
+        if self._unsent and not failure:
             self._send()
         self.end((Status.INTERNAL, f"ostraka: the backup failed: {failure}") if failure else None)
 

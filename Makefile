@@ -8,7 +8,7 @@ COMPILED := build/compiled
 ETCD := build/etcd
 PEERS := build/peers
 
-.PHONY: install demo test test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda site pictures clean
+.PHONY: install demo test test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda test-programs site pictures clean
 
 install: $(STAMP)
 
@@ -116,7 +116,7 @@ soak: install
 	OSTRAKA_SEEDS=20000 $(BIN)/pytest -n 2 --timeout 7200 tests/simulation tests/consensus tests/sharding tests/buckets
 	OSTRAKA_TEST_CONSENSUS=multipaxos $(BIN)/pytest -n 2 tests/process tests/client tests/server tests/cli tests/differential
 	OSTRAKA_TEST_CONSENSUS=pbft $(BIN)/pytest -n 2 tests/process tests/client tests/server tests/cli tests/differential
-	$(MAKE) site test-wheels test-conda
+	$(MAKE) site test-wheels test-conda test-programs
 	OSTRAKA_EVERY=1 $(BIN)/pytest -n 2 --timeout 7200 tests/checkers/test_every_history.py
 	OSTRAKA_DIFFERENTIAL=1000000 $(BIN)/pytest tests/differential tests/server/test_gateway_against_etcd.py
 	$(MAKE) etcd
@@ -193,6 +193,12 @@ test-conda:
 		&& $(CONDA) create --yes --quiet --prefix $(CURDIR)/build/conda-client --channel conda-forge $$python pip \
 		&& build/conda-client/bin/python -m pip install --quiet . \
 		&& build/conda-client/bin/ostraka simulate --seeds 3 || exit 1; done
+
+# The tests that are skipped without an S3-compatible server, zsh and fish.
+test-programs: install
+	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/programs --channel conda-forge minio-server zsh fish
+	$(BIN)/python -m pip install --quiet --editable ".[s3]"
+	PATH="$$PATH:$(CURDIR)/build/programs/bin" $(BIN)/pytest tests/backup/test_whole.py tests/cli/test_completion.py
 
 # The docs as a site for the browser.
 site: install

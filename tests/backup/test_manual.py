@@ -106,6 +106,11 @@ def test_save_restore_and_recover(operator: Operator, tmp_path: Path):
         for line in (*PAGE["Save"], *PAGE["Sharded keyspaces"], *PAGE["Buckets"]):
             operator.run(line)
         assert client.bucket("cart2").set("key").value() == {b"element"}
+        operator.run("ostraka serve --data-dir /new", "b")
+        with operator.client("b", keyspace="orders") as restored:
+            for line in PAGE["The whole cluster"]:
+                operator.run(line)
+            assert restored.get("order").value == b"1"
         seen = client.put("key", "lost").revision
     with operator.client(keyspace="orders2") as client:
         assert client.get("order").value == b"1"

@@ -143,8 +143,19 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "a change is requested from more members than may be faulty.",
     ),
     "move-leader": Command("commands.admin.member.move_leader", "transfer the leadership to another member"),
+    "backup": Group(
+        "save, verify and restore a whole cluster, in a directory or in S3",
+        {
+            "save": Command("backup.commands.save", "save all keyspaces, buckets, replicated objects and users"),
+            "verify": Command("backup.commands.verify", "check that a backup can be restored"),
+            "restore": Command("backup.commands.restore", "restore a backup into a running new cluster of any size"),
+        },
+        arguments=" LOCATION [options]",
+        notes=f"LOCATION is a directory, or s3://BUCKET/PREFIX.\n{OPTIONS}",
+        runner="backup.commands.run",
+    ),
     "snapshot": Group(
-        "save, check and restore backups",
+        "save, check and restore one keyspace, as a file in etcd's format",
         {
             "save": Command("commands.admin.snapshot.save", "save a backup of one member to a file"),
             "status": Command("commands.admin.snapshot.status", "check a backup, and show its revision, keys and size"),
@@ -259,7 +270,7 @@ TOP_LEVEL: Final = Group(
         "put": "Keys and values",
         "lease": "Coordination",
         "status": "The cluster",
-        "snapshot": "Backups and recovery",
+        "backup": "Backups and recovery",
         "user": "Users",
         "keys": "PBFT clusters",
         "check": "Tools",

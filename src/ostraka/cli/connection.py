@@ -5,13 +5,15 @@ from __future__ import annotations
 import argparse
 import getpass
 import ssl
-from collections.abc import Sequence
+from collections.abc import Coroutine, Sequence
 from typing import Any, Final
 
 from ostraka.client import Client
+from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.login import Login
 from ostraka.client.connections.tls import Tls
 from ostraka.client.environment import VARIABLES, option
+from ostraka.client.threads import Answer
 
 KEY_OPTIONS: Final = ("--key", "--cert-key")
 SECRET_OPTIONS: Final = ("--user", "--password", "--new-user-password", "--auth-jwt-token")
@@ -76,12 +78,23 @@ def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace)
             parser.error(str(error))
 
 
-def open_client(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Client:
-    """A client with the options of the command line. `endpoints`: default: those of the command line.
+def open_client(options: argparse.Namespace, endpoints: Sequence[str] = (), keyspace: str = "") -> Client:
+    """A client with the options of the command line. `endpoints`, `keyspace`: default: those of the command line.
 
     Raises ConfigurationError.
     """
-    return Client(endpoints or options.endpoints, **client_arguments(options))
+    arguments: dict[str, Any] = client_arguments(options) | ({"keyspace": keyspace} if keyspace else {})
+    return Client(endpoints or options.endpoints, **arguments)
+
+
+def calls_of(client: Client) -> Calls:
+    """The connections of a blocking client, for a coroutine that `wait_for` runs."""
+    return client._wrapped._calls
+
+
+def wait_for(client: Client, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    """Run a coroutine in the event loop of a blocking client, and return its result."""
+    return client._thread.wait(coroutine)
 
 
 def client_arguments(options: argparse.Namespace) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -25,6 +25,9 @@ from ostraka.transport.http2.errors import Status
 SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 DIGEST_BYTES: Final = 32  # The size of the SHA-256 at the end of the file.
 
+OnData = Callable[[int, int], None]
+"""Gets the size of each received piece, and the remaining size, in bytes."""
+
 log = logging.getLogger("ostraka.client")
 
 
@@ -37,30 +40,32 @@ async def save_backup(calls: Calls, path: str | os.PathLike[str]) -> int:
     with WholeFile(Path(path)) as new:
         trailers = await download_backup(calls, new.file)
         if missing := trailers.get(LEFT_OUT):
-            log.warning(
-                "%s lacks the sharded keyspaces %s: save each with ostraka snapshot save --keyspace NAME", path, missing
-            )
+            log.warning("%s lacks the sharded keyspaces %s: save everything with ostraka backup save", path, missing)
         if missing := trailers.get(LEFT_OUT_BUCKETS):
-            log.warning("%s lacks the buckets %s: save each with ostraka bucket save NAME FILE", path, missing)
+            log.warning("%s lacks the buckets %s: save everything with ostraka backup save", path, missing)
         return await asyncio.to_thread(new.finish)
 
 
-async def download_backup(calls: Calls, file: BinaryIO) -> Mapping[str, str]:
+async def download_backup(
+    calls: Calls, file: BinaryIO, on_data: OnData = lambda size, remaining: None
+) -> Mapping[str, str]:
     """Write a backup to an empty file, and return the server's metadata after it. Raises OstrakaError, OSError."""
     tokens = Tokens(calls, SNAPSHOT)
     while True:
         deadline = calls.loop.time() + calls.timeout
         token = await tokens.next(deadline)
         try:
-            return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), token)
+            return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), token, on_data)
         except Refused as error:
             if not tokens.renew(error):  # A token is refused before any data is sent.
                 raise explain(error, calls.login, SNAPSHOT, None) from None
 
 
-async def _download(calls: Calls, file: BinaryIO, endpoint: Endpoint, token: Metadata) -> Mapping[str, str]:
+async def _download(
+    calls: Calls, file: BinaryIO, endpoint: Endpoint, token: Metadata, on_data: OnData
+) -> Mapping[str, str]:
     assert endpoint.channel is not None, "`next` returns connected endpoints"
-    receiver = _Receiver(file, calls.loop.create_future())
+    receiver = _Receiver(file, calls.loop.create_future(), on_data)
     call = endpoint.channel.stream(SNAPSHOT, receiver, token)
     call.send(etcd.SnapshotRequest().SerializeToString())
     call.half_close()
@@ -78,7 +83,8 @@ async def _download(calls: Calls, file: BinaryIO, endpoint: Endpoint, token: Met
 class _Receiver:
     """Writes the received data to a file, and computes its hash."""
 
-    def __init__(self, file: BinaryIO, outcome: asyncio.Future[Outcome]) -> None:
+    def __init__(self, file: BinaryIO, outcome: asyncio.Future[Outcome], on_data: OnData) -> None:
+        self._on_data: Final = on_data
         self.outcome: Final = outcome
         self._file: Final = file
         self._digest: Final = sha256()
@@ -91,9 +97,11 @@ class _Receiver:
     def on_message(self, message: bytes) -> None:
         if self.outcome.done():
             return
-        data = etcd.SnapshotResponse.FromString(message).blob
+        response = etcd.SnapshotResponse.FromString(message)
+        data = response.blob
         try:
             self._file.write(data)
+            self._on_data(len(data), response.remaining_bytes)
         except OSError as error:
             self.outcome.set_exception(error)
             return

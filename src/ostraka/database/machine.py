@@ -595,13 +595,15 @@ class Database:
         self._changes += done.changes
         if done.compact_revision:
             self._compact(Compact(min(done.compact_revision, self._state.revision)))
+        if done.has_new_objects and self._make_application is not None:
+            self._application = self._make_application(self._tracked, self._byzantine)
         if done.skips_revisions:
             self._notices.append(command)
         self._choose_handlers()
         return Done()
 
     def _execute_unless_write(self, execute: Callable[[Any], Reply], command: Command) -> Reply:
-        return READ_ONLY if is_write(command) else execute(command)
+        return self._mirror.write_refusal if is_write(command) else execute(command)
 
     def _sweep_on_demand(self, command: Sweep) -> Reply:
         if self._state.sweep_from is not None:
@@ -761,7 +763,7 @@ class Database:
 
     def _create(self, create: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
         """Create a keyspace or bucket."""
-        if self._mirror.is_closed:
+        if self._mirror.is_closed and not self._mirror.state.restores:
             return READ_ONLY
         return self._alarm_error() or self._notify_if_done(create, command)
 

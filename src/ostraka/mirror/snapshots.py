@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import BboltFile, Row
+from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import changes
 from ostraka.backup.restore import stored_pair
 from ostraka.backup.users import read_users
@@ -30,28 +30,25 @@ class SourceSnapshot:
 
     def __init__(self, file: BboltFile) -> None:
         self._file: Final = file
-        meta = dict(self._rows(b"meta"))
+        meta = dict(self._file.rows(b"meta"))
         self.compact_revision: Final = max(
             int.from_bytes(meta.get(name, b"")[:8], "big") for name in (b"scheduledCompactRev", b"finishedCompactRev")
         )
         self.revision = max(self.compact_revision, 1)  # It is final once `pairs` has ended.
 
-    def _rows(self, bucket: bytes) -> Iterator[Row]:
-        return dict(self._file.buckets()).get(bucket, iter(()))
-
     def pairs(self) -> Iterator[KeyValue]:
         """The history, in order."""
-        for change in changes(self._file, self._rows(b"key")):
+        for change in changes(self._file, self._file.rows(b"key")):
             self.revision = max(self.revision, change.revision)
             if change.pair.key:
                 yield stored_pair(change.pair, change.revision, change.is_deletion)
 
     def ttls(self) -> list[tuple[int, int]]:
-        leases = [etcd.Lease.FromString(row) for _, row in self._rows(b"lease")]
+        leases = [etcd.Lease.FromString(row) for _, row in self._file.rows(b"lease")]
         return [(each.ID, each.TTL) for each in leases]
 
     def users(self) -> SetUsers:
-        auth, roles, users = [list(self._rows(name)) for name in (b"auth", b"authRoles", b"authUsers")]
+        auth, roles, users = [list(self._file.rows(name)) for name in (b"auth", b"authRoles", b"authUsers")]
         return SetUsers(*read_users(self._file, auth, roles, users))
 
     def keys_at(self, revision: int) -> dict[bytes, tuple[int, int | None]]:

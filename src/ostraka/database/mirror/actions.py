@@ -46,6 +46,7 @@ class MirrorState(msgspec.Struct, array_like=True):
     source_revision: int = 0
     complete_at: int = 0
     stored_bytes: int = 0  # The size of the parts of an incomplete action.
+    restores: bool = False  # True while the copier is `ostraka backup restore`, and has not finished.
 
 
 class ReadMirror(msgspec.Struct, frozen=True, gc=False):
@@ -61,6 +62,7 @@ class Claim(Action, frozen=True, tag=1):
 
     source: Unsigned
     epoch: Number
+    restores: bool = False  # True if the source is a backup.
 
 
 class Load(Action, frozen=True, tag=2):
@@ -128,6 +130,30 @@ class FailOver(Action, frozen=True, tag=11):
     revision: Number
 
 
+class LoadObjects(Action, frozen=True, tag=20):
+    """Store all rows of a backup's replicated objects. It is one action, since a member can't start with a part."""
+
+    rows: list[tuple[bytes, bytes]]
+
+
+class Restored(Action, frozen=True, tag=21):
+    """End the restore of a backup: accept writes, and continue at this revision."""
+
+    revision: Number
+
+
 decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
-    Claim | Load | Loaded | Append | SetLeases | SetUsers | CompactHistory | ReportLag | Switch | Finish | FailOver
+    Claim
+    | Load
+    | Loaded
+    | Append
+    | SetLeases
+    | SetUsers
+    | CompactHistory
+    | ReportLag
+    | Switch
+    | Finish
+    | FailOver
+    | LoadObjects
+    | Restored
 ).decode

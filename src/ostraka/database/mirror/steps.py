@@ -14,6 +14,7 @@ import msgspec
 
 from ostraka.database import error_messages, lease, mvcc, txn
 from ostraka.database.access.auth import AuthState
+from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.cluster import buckets, keyspaces
 from ostraka.database.commands import (
     MAX_RAISED_REVISION,
@@ -46,7 +47,8 @@ def _refusal(reason: str, code: Code = Code.FAILED_PRECONDITION) -> Failure:
 
 
 READ_ONLY: Final = _refusal("this cluster is a mirror: write to its source, or run `ostraka mirror switch`")
-NOT_NEW: Final = _refusal("a mirror must begin as a new cluster, but this one has had data or users: start a new one")
+RESTORING: Final = _refusal("this cluster's restore is incomplete: wait for `ostraka backup restore`, or run it again")
+NOT_NEW: Final = _refusal("a mirror or a restore needs a new cluster, but this one has had data or users: start one")
 NO_MIRROR: Final = _refusal("this cluster is no mirror: check --endpoints")
 OTHER_SOURCE: Final = _refusal("this cluster is the mirror of another source: check --from")
 OTHER_HISTORY: Final = _refusal(
@@ -59,7 +61,7 @@ ACTION_TOO_LARGE: Final = _refusal(
     f"a mirror copies revisions of at most {actions.MAX_ACTION_BYTES >> 20} MiB: compact the source, and start a new "
     "mirror"
 )
-SUPERSEDED: Final = _refusal("another `ostraka mirror` command has taken over", Code.ABORTED)
+SUPERSEDED: Final = _refusal("another `ostraka mirror` command or restore has taken over", Code.ABORTED)
 
 
 class Executed(msgspec.Struct, frozen=True):
@@ -68,6 +70,7 @@ class Executed(msgspec.Struct, frozen=True):
     changes: Sequence[Change] = ()
     compact_revision: int = 0  # 0: no compaction.
     skips_revisions: bool = False  # True if `changes` may not be the whole history of the new revisions.
+    has_new_objects: bool = False
 
 
 def is_write(command: Command) -> bool:
@@ -95,12 +98,17 @@ class MirrorSteps:
         """True if only the copier may write."""
         return self.state.phase in CLOSED
 
+    @property
+    def write_refusal(self) -> Failure:
+        """The error for a client's write while the mirror is closed."""
+        return RESTORING if self.state.restores else READ_ONLY
+
     def execute(self, step: MirrorStep, now: ClusterTime, alarm: Failure | None) -> Executed | Failure:
         """Execute a step. `alarm`: the reason why this cluster accepts no new data now."""
         state = self.state
         if state.epoch and (step.copier, step.number) == (state.copier, state.number):
             return Executed()  # A repetition.
-        done = self._next_step(step, alarm) if step.number else self._first_step(step, now)
+        done = self._next_step(step, now, alarm) if step.number else self._first_step(step, now)
         if isinstance(done, Executed):
             state.copier, state.number = step.copier, step.number
             if state.stored_bytes and not (step.more and step.number):
@@ -117,6 +125,8 @@ class MirrorSteps:
                 return self._claim(action, step.copier)
             case actions.Finish() | actions.FailOver() if state.phase is Phase.NONE:
                 return NO_MIRROR
+            case actions.Finish() | actions.FailOver() if state.restores:
+                return RESTORING
             case actions.Finish() | actions.FailOver() if state.phase in OPEN:
                 if state.phase is Phase.SWITCHED:
                     state.phase = Phase.FINISHED
@@ -127,11 +137,14 @@ class MirrorSteps:
             case actions.FailOver() if state.phase is Phase.LOADING:
                 return INCOMPLETE
             case actions.FailOver():
-                state.phase = Phase.FAILED_OVER
-                self._leases.release(now)
-                self._database.revision = max(self._database.revision, action.revision)
-                return Executed((), self._database.revision, True)
+                return self._open_at(action.revision, now)
         return error_messages.UNKNOWN_COMMAND
+
+    def _open_at(self, revision: int, now: ClusterTime) -> Executed:
+        self.state.phase, self.state.restores = Phase.FAILED_OVER, False
+        self._leases.release(now)
+        self._database.revision = max(self._database.revision, revision)
+        return Executed((), self._database.revision, True)
 
     def _claim(self, claim: actions.Claim, copier: int) -> Executed | Failure:
         state = self.state
@@ -141,6 +154,7 @@ class MirrorSteps:
             if not self._is_new():
                 return NOT_NEW
             state.phase, state.source, state.first_copier = Phase.LOADING, claim.source, copier
+            state.restores = claim.restores
         elif claim.source != state.source:
             return OTHER_SOURCE
         state.epoch = claim.epoch
@@ -149,9 +163,9 @@ class MirrorSteps:
     def _is_new(self) -> bool:
         table = self._table.table
         has_others = len(self._leases) or self._auth.version or keyspaces.known(table) or buckets.known(table).buckets
-        return self._database.revision == 1 and not has_others
+        return self._database.revision == 1 and not has_others and not any(table.scan(*OBJECT_ROWS))
 
-    def _next_step(self, step: MirrorStep, alarm: Failure | None) -> Executed | Failure:
+    def _next_step(self, step: MirrorStep, now: ClusterTime, alarm: Failure | None) -> Executed | Failure:
         state = self.state
         if not self.is_closed or (step.copier, step.number) != (state.copier, state.number + 1):
             return SUPERSEDED
@@ -166,9 +180,9 @@ class MirrorSteps:
         action = None if step.more else _decode(b"".join([*parts, step.action]))
         if alarm is not None and not isinstance(action, actions.CompactHistory | actions.ReportLag):
             return alarm
-        return self._act(action)
+        return self._act(action, now)
 
-    def _act(self, action: Action | None) -> Executed | Failure:
+    def _act(self, action: Action | None, now: ClusterTime) -> Executed | Failure:
         state, database = self.state, self._database
         match action:
             case actions.Append() | actions.Switch() if state.phase is Phase.LOADING:
@@ -194,6 +208,12 @@ class MirrorSteps:
                     self._auth.restore(action.users, action.roles, action.enabled, action.revision)
             case actions.ReportLag():
                 state.source_revision, state.complete_at = action.source_revision, action.complete_at
+            case actions.LoadObjects() if all(key.startswith(OBJECT_ROWS[0]) for key, _ in action.rows):
+                for key, row in action.rows:
+                    self._table.table.put(key, row)
+                return Executed(has_new_objects=True)
+            case actions.Restored() if state.restores:
+                return self._open_at(action.revision, now)
             case _:
                 return error_messages.UNKNOWN_COMMAND
         return Executed()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Any, Final
 
 import msgspec
@@ -55,11 +56,13 @@ class Mirror:
             yield from wait_for_version(rpc, self._is_too_early)
         if self._is_too_early():
             return NO_MIRRORS
-        before = member.read(ReadMirror()).phase
+        before = copy(member.read(ReadMirror()))
         done = yield from execute(rpc, MirrorStep(ask.copier, ask.number, ask.action, ask.more))
         if isinstance(done, Failure):
             return done
-        if (state := member.read(ReadMirror())).phase != before:
+        if (state := member.read(ReadMirror())).restores != before.restores:
+            member.host.timeline.record("backup", f"the restore of a backup {'begins' if state.restores else 'ends'}")
+        elif state.phase != before.phase:
             member.host.timeline.record("mirror", _EVENTS[state.phase].format(state.source))
         return self._pack(state.last_key)
 
@@ -69,6 +72,6 @@ class Mirror:
     def _pack(self, last_key: bytes) -> bytes:
         overview = self.member.read(ReadStatus())
         fields = msgspec.structs.asdict(self.member.read(ReadMirror())) | {"last_key": last_key}
-        del fields["stored_bytes"]
+        del fields["stored_bytes"], fields["restores"]
         status = etcd.MirrorStatus(compact_revision=overview.compact_revision, **fields)
         return self.member.packer.header(overview.revision) + bytes(status.SerializeToString())

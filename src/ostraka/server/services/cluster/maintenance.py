@@ -21,6 +21,7 @@ from ostraka.database.commands import (
     ReadStatus,
     SetAlarm,
 )
+from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.ids import NodeId
 from ostraka.server.process.version import (
@@ -102,6 +103,8 @@ class Maintenance:
             f"memberID:{each} alarm:{AlarmKind(kind).name} " if each else f"alarm:{AlarmKind(kind).name} "
             for kind, each in overview.alarms
         ]
+        if (mirror := member.query(ReadMirror())) is not None and mirror.restores:
+            errors.append("ostraka: the restore is incomplete")
         if not status.leader:
             errors.append("etcdserver: no leader")
         response = etcd.StatusResponse(

@@ -1,0 +1,138 @@
+"""The places that hold the files of a backup: a directory, or a prefix in an S3-compatible store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, Protocol
+
+from ostraka.errors import ConfigurationError
+from ostraka.files import WholeFile, sync_directory
+
+OnBytes = Callable[[int], None]
+"""Gets the size of each piece of a transfer. It is called in several threads."""
+
+
+class Location(Protocol):
+    """A folder of files, each of which appears whole or not at all. All methods raise OSError."""
+
+    def names(self) -> list[str]: ...
+    def delete(self, name: str) -> None: ...
+
+    def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
+        """A local file with this file's content."""
+
+    def writing(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
+        """The path at which the caller writes a `WholeFile`. It is stored when the block ends."""
+
+    def create(self, name: str, content: bytes) -> None:
+        """Store a small file. Raises FileExistsError."""
+
+
+def location_of(text: str) -> Location:
+    """The location with this path or URL. Raises ConfigurationError, OSError."""
+    scheme, is_url, rest = text.partition("://")
+    bucket, _, prefix = rest.partition("/")
+    if text and not is_url:
+        return Directory(Path(text))
+    if scheme.lower() != "s3" or not bucket:
+        raise ConfigurationError("give a directory, or s3://BUCKET/PREFIX with the store's URL in $AWS_ENDPOINT_URL")
+    return S3Prefix(bucket, prefix.strip("/"))
+
+
+class Directory:
+    """A `Location` in the file system."""
+
+    def __init__(self, path: Path) -> None:
+        self._path: Final = path
+
+    def names(self) -> list[str]:
+        return [each.name for each in self._path.iterdir()] if self._path.exists() else []
+
+    def delete(self, name: str) -> None:
+        (self._path / name).unlink(missing_ok=True)
+
+    def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
+        return nullcontext(self._path / name)
+
+    def writing(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
+        for directory in reversed((self._path / name).parents):
+            if not directory.exists():
+                directory.mkdir(exist_ok=True)
+                sync_directory(directory.parent)
+        return nullcontext(self._path / name)
+
+    def create(self, name: str, content: bytes) -> None:
+        with WholeFile(self._path / name) as new:
+            new.file.write(content)
+            new.finish(replaces=False)
+
+
+class S3Prefix:
+    """A `Location` in an S3-compatible store. boto3 finds its address and credentials, as for the program `aws`."""
+
+    def __init__(self, bucket: str, prefix: str) -> None:
+        try:
+            import boto3.exceptions
+            import botocore.config
+            import botocore.exceptions as errors
+        except ImportError:
+            raise ConfigurationError("s3:// needs Ostraka's extra `s3`: install it with `pip install boto3`") from None
+        self._bucket: Final = bucket
+        self._prefix: Final = prefix and f"{prefix}/"
+        self._errors: Final = (boto3.exceptions.Boto3Error, errors.BotoCoreError, errors.ClientError, ValueError)
+        # Many stores other than Amazon's refuse its optional checksums. The manifest has its own.
+        config = botocore.config.Config(
+            request_checksum_calculation="when_required", response_checksum_validation="when_required"
+        )
+        with self._as_os_errors():
+            self._store: Final = boto3.Session().client("s3", config=config)
+
+    @contextmanager
+    def _as_os_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except self._errors as error:
+            raise OSError(
+                f"s3://{self._bucket}/{self._prefix}: {error}: check the bucket, $AWS_ENDPOINT_URL and the credentials"
+            ) from error
+
+    def names(self) -> list[str]:
+        with self._as_os_errors():
+            listing = self._store.get_paginator("list_objects_v2")
+            pages = listing.paginate(Bucket=self._bucket, Prefix=self._prefix, Delimiter="/")
+            return [each["Key"].removeprefix(self._prefix) for page in pages for each in page.get("Contents", ())]
+
+    def delete(self, name: str) -> None:
+        with self._as_os_errors():
+            self._store.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+
+    @contextmanager
+    def reading(self, name: str, on_bytes: OnBytes) -> Iterator[Path]:
+        with TemporaryDirectory(prefix="ostraka-") as directory:
+            with self._as_os_errors():
+                self._store.download_file(self._bucket, self._prefix + name, f"{directory}/{name}", Callback=on_bytes)
+            yield Path(directory, name)
+
+    @contextmanager
+    def writing(self, name: str, on_bytes: OnBytes) -> Iterator[Path]:
+        with TemporaryDirectory(prefix="ostraka-") as directory:
+            yield Path(directory, name)
+            with self._as_os_errors():
+                self._store.upload_file(f"{directory}/{name}", self._bucket, self._prefix + name, Callback=on_bytes)
+
+    def create(self, name: str, content: bytes) -> None:
+        place = {"Bucket": self._bucket, "Key": self._prefix + name}
+        with self._as_os_errors():
+            try:
+                self._store.put_object(Body=content, IfNoneMatch="*", **place)
+            except self._store.exceptions.ClientError as error:
+                code = error.response["Error"].get("Code")
+                if code == "NotImplemented":  # This store has no conditional writes.
+                    self._store.put_object(Body=content, **place)
+                elif code != "PreconditionFailed":
+                    raise
+                elif self._store.get_object(**place)["Body"].read() != content:  # boto3 repeats after a lost reply.
+                    raise FileExistsError(name) from error

@@ -1,0 +1,80 @@
+"""The manifest: the list of a backup's files. It is written last, so a backup without one is incomplete."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from hashlib import file_digest, sha256
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+import msgspec
+
+from ostraka.errors import Corruption, NewerFormat
+from ostraka.text import decode_text
+
+FORMAT: Final = 1
+MANIFEST: Final = "manifest.json"
+MAX_MANIFEST_BYTES: Final = 64 << 20
+PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.[0-9a-f]{12}\.part)?")
+"""The names of the other files, also while they are written. The digits are random, and differ for each save."""
+
+Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+
+
+class Part(msgspec.Struct, omit_defaults=True):
+    """A keyspace or bucket, and its file. The settings of a bucket are in its file."""
+
+    kind: Literal["default", "keyspace", "bucket"]
+    name: str
+    file: Annotated[str, msgspec.Meta(pattern=rf"^{PART_FILE.pattern}\Z")]
+    size: int = 0
+    sha256: str = ""
+    groups: Count = 0  # The following fields are the settings of a sharded keyspace.
+    replicas: Count = 0
+    splits: list[bytes] = []
+
+    @property
+    def title(self) -> str:
+        return "default keyspace" if self.kind == "default" else f"{self.kind} {self.name}"
+
+
+class _Format(msgspec.Struct):
+    ostraka_backup: int
+
+
+class Manifest(_Format):
+    """The content of a backup. Its first part is the default keyspace."""
+
+    began: datetime
+    ended: datetime
+    parts: Annotated[list[Part], msgspec.Meta(min_length=1)]
+    sha256: str = ""
+
+    def digest(self) -> str:
+        """The SHA-256 of all other fields, whatever the layout of their text is."""
+        return sha256(msgspec.json.encode(msgspec.structs.replace(self, sha256=""))).hexdigest()
+
+    def encode(self) -> bytes:
+        return msgspec.json.format(msgspec.json.encode(msgspec.structs.replace(self, sha256=self.digest()))) + b"\n"
+
+
+def read_manifest(path: Path) -> Manifest:
+    """Raises Corruption, NewerFormat, OSError."""
+    with path.open("rb") as file:
+        text = decode_text(file.read(MAX_MANIFEST_BYTES))
+    try:
+        if msgspec.json.decode(text, type=_Format).ostraka_backup > FORMAT:
+            raise NewerFormat("a newer version of Ostraka has saved this backup: use that version")
+        manifest = msgspec.json.decode(text, type=Manifest)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise Corruption(f"{MANIFEST} is damaged, or belongs to no backup: {error}; use another backup") from None
+    if manifest.sha256 != manifest.digest():
+        raise Corruption(f"{MANIFEST} was changed or damaged: its SHA-256 is wrong; use another backup")
+    return manifest
+
+
+def size_and_digest(path: Path) -> tuple[int, str]:
+    """The size and SHA-256 of a file. Raises OSError."""
+    with path.open("rb") as file:
+        return path.stat().st_size, file_digest(file, "sha256").hexdigest()

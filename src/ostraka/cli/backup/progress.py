@@ -1,0 +1,62 @@
+"""Progress of a long command, on standard error: one line that changes on a terminal, and few lines in a log."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from rich.filesize import decimal
+
+from ostraka.text import printable
+
+TERMINAL_INTERVAL: Final = 0.2  # Seconds between two updates.
+LOG_INTERVAL: Final = 5.0
+
+
+def in_keys(count: int) -> str:
+    return f"{count:,} keys"
+
+
+def in_changes(count: int) -> str:
+    return f"{count:,} changes"
+
+
+def report(text: str) -> None:
+    """Print a line that stays."""
+    clear()
+    print(printable(text), file=sys.stderr)
+
+
+def clear() -> None:
+    """Remove the line with the progress from a terminal."""
+    if sys.stderr.isatty():
+        print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+
+
+class Progress:
+    """The progress of one step. Any thread may advance it."""
+
+    def __init__(self, title: str, total: int = 0, unit: Callable[[int], str] = decimal) -> None:
+        """`total`: 0 if it is not known. `unit`: formats an amount; default: as bytes."""
+        self.total = total
+        self._title: Final = title
+        self._unit: Final = unit
+        self._done = 0
+        self._is_terminal: Final = sys.stderr.isatty()
+        self._shown_at = time.monotonic()
+        self._lock: Final = threading.Lock()
+
+    def advance(self, amount: int, remaining: int = 0) -> None:
+        """`remaining`: the amount that is still to come, if the total was not known at the start."""
+        with self._lock:
+            self._done += amount
+            self.total = self._done + remaining if remaining else self.total
+            if time.monotonic() - self._shown_at >= (TERMINAL_INTERVAL if self._is_terminal else LOG_INTERVAL):
+                self._shown_at = time.monotonic()
+                share = f" of {self._unit(self.total)}, {100 * self._done // self.total} %" if self.total else ""
+                clear()
+                line = f"  {self._title} {self._unit(self._done)}{share}"
+                print(line, end="" if self._is_terminal else "\n", file=sys.stderr, flush=True)

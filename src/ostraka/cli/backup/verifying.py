@@ -1,0 +1,75 @@
+"""Verifies a backup: reads all its files with the code of the restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from ostraka.backup import bucket_file
+from ostraka.backup.contents import open_backup, summary
+from ostraka.backup.own_buckets import restored_objects, with_keyspace_permissions
+from ostraka.backup.whole.locations import Location
+from ostraka.backup.whole.manifest import MANIFEST, Part, read_manifest, size_and_digest
+from ostraka.cli.backup.progress import Progress, in_changes, report
+from ostraka.database.commands import encode
+from ostraka.database.mirror.actions import MAX_ACTION_BYTES, Action, Load, LoadObjects
+from ostraka.errors import Corruption, Refused, TooLarge
+from ostraka.mirror.snapshots import SourceSnapshot, batches
+
+
+class VerifiedBackup:
+    """A backup whose files were all read without an error. All methods raise OstrakaError, OSError."""
+
+    def __init__(self, location: Location) -> None:
+        self._location: Final = location
+        self.counts: Final[dict[str, int]] = {}  # By the name of a part: its keys, or the default keyspace's changes.
+        self.revisions: Final[dict[str, int]] = {}  # By the name of a keyspace.
+        names = location.names()
+        if MANIFEST not in names:
+            raise Refused(f"this location has no {MANIFEST}: it is no backup, or its save has not finished")
+        with location.reading(MANIFEST, lambda size: None) as path:
+            self.manifest: Final = read_manifest(path)
+        if missing := [part.file for part in self.manifest.parts if part.file not in names]:
+            raise Corruption(f"the backup lacks {', '.join(missing)}: copy it again, or use another one")
+        for part in self.manifest.parts:
+            report(f"verifying the {part.title}")
+            with self.reading(part) as path:
+                if part.kind == "default":
+                    self._read_default(part.name, path)
+                elif part.kind == "keyspace":
+                    found = summary(open_backup(path))
+                    self.counts[part.name], self.revisions[part.name] = found.total_key, found.revision
+                else:
+                    _, self.counts[part.name] = bucket_file.check(path)
+
+    @contextmanager
+    def reading(self, part: Part) -> Iterator[Path]:
+        """The file of a part, if it is still the saved one."""
+        with self._location.reading(part.file, Progress("downloaded", part.size).advance) as path:
+            if size_and_digest(path) != (part.size, part.sha256):
+                raise Corruption(f"{part.file} is damaged: its SHA-256 is wrong; copy it again, or use another backup")
+            yield path
+
+    def _read_default(self, name: str, path: Path) -> None:
+        file = open_backup(path)
+        snapshot, progress = SourceSnapshot(file), Progress("read", unit=in_changes)
+        self.users = snapshot.users()
+        self.whole_roles = with_keyspace_permissions(file, self.users.roles)
+        self.ttls = snapshot.ttls()
+        _require_size(LoadObjects(list(restored_objects(file))), "the replicated objects")
+        self.counts[name] = 0
+        for pairs in batches(snapshot.pairs()):
+            _require_size(Load(pairs, snapshot.compact_revision), "the changes of one revision")
+            self.counts[name] += len(pairs)
+            progress.advance(len(pairs))
+        self.revisions[name] = snapshot.revision
+
+
+def _require_size(action: Action, what: str) -> None:
+    if len(encode(action)) > MAX_ACTION_BYTES:
+        raise TooLarge(
+            f"{what} exceed {MAX_ACTION_BYTES >> 20} MiB: restore the backup's files one by one, beginning with "
+            "`ostraka snapshot restore`"
+        )

@@ -1,0 +1,282 @@
+"""The backup of a whole cluster. Members run in this process. The tests of S3 need the program `minio`."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tracemalloc
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from ostraka import blocking
+from ostraka.api import etcd
+from ostraka.backup import bucket_file
+from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.backup.export import change_row, with_digest
+from ostraka.backup.whole.locations import location_of
+from ostraka.backup.whole.manifest import MANIFEST
+from ostraka.cli.__main__ import main
+from ostraka.cli.backup import progress, restoring, saving
+from ostraka.client import Client
+from ostraka.database.commands import KeyValue
+from ostraka.database.mvcc import encode_change_id
+from ostraka.errors import Compacted, PermissionDenied, Refused
+from ostraka.harness.cluster import choose_addresses
+from tests.backup.test_migration import TOOLS
+from tests.process.recorder import until
+
+pytestmark = pytest.mark.process
+ROOT = "--user root:secret"
+
+
+class Notes:
+    def __init__(self) -> None:
+        self.texts: list[str] = []
+
+    def add(self, text: str) -> None:
+        self.texts.append(text)
+
+    def initials(self) -> str:
+        return "".join(each[0] for each in self.texts)
+
+
+class Embedded:
+    """A cluster whose members have one replicated object."""
+
+    def __init__(self, directory, size=1):
+        self.directory, self.addresses = directory, choose_addresses(size)
+        self.endpoints = [f"{at.host}:{at.client}" for at in self.addresses]
+
+    @contextmanager
+    def running(self):
+        peers = [f"n{number}={at.host}:{at.peer}" for number, at in enumerate(self.addresses)]
+        with ExitStack() as stack:
+            for number, endpoint in enumerate(self.endpoints):
+                self.notes = blocking.replicate(Notes)
+                options = {"name": f"n{number}", "data_dir": self.directory / f"n{number}", "client_address": endpoint}
+                stack.enter_context(blocking.Node(self.notes, peers=peers, timeout=60, bcrypt_cost=4, **options))
+            yield self
+
+    def run(self, line):
+        return main([*line.split(), "--endpoints", ",".join(self.endpoints), "--timeout", "60"])
+
+    def client(self, user="root", keyspace=""):
+        return Client(self.endpoints, timeout=60, user=user, password="secret", keyspace=keyspace)
+
+    def content(self):
+        with self.client() as root, self.client("ada", "orders") as ada:
+            with pytest.raises(PermissionDenied):
+                ada.put("a", "")
+            orders = root.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name="orders"))
+            lease = root.call("/etcdserverpb.Lease/LeaseTimeToLive", etcd.LeaseTimeToLiveRequest(ID=7, keys=True))
+            return {
+                "default": list(root.scan(prefix="")),
+                "lease": (lease.grantedTTL, list(lease.keys)),
+                "orders": [(pair.key, pair.value) for pair in ada.scan("a", "zz")],
+                "settings": (orders.keyspace.data_groups, [each.key for each in orders.ranges]),
+                "hits": [root.bucket("hits").counter(key).value() for key in "ab"],
+                "notes": self.notes.initials(),
+            }
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory):
+    """A cluster of two members with each kind of data, and its backup."""
+    directory = tmp_path_factory.mktemp("old")
+    with Embedded(directory, 2).running() as cluster:
+        for text in ("a" * 300_000, "b", "c"):  # A checkpoint, and a journal.
+            cluster.notes.add(text)
+        for line in (
+            "lease grant 9999 --id 7",
+            "put owner me --lease 7",
+            f"put key {'1' * 300_000}",
+            "put key 2",
+            "keyspace create orders --sharded --groups 3 --split g p",
+            "put --keyspace orders a 1",
+            "put --keyspace orders z 2",
+            "bucket create hits --type counter",
+            "bucket add hits a 5",
+            "bucket add hits b 7",
+            "user add root:secret",
+            "user add ada:secret",
+            "role add reader",
+            "role grant-permission reader read a zz --keyspace orders",
+            "user grant-role ada reader",
+            "auth enable",
+            f"backup save {directory}/backup {ROOT}",
+        ):
+            assert cluster.run(line) == 0, line
+        cluster.backup, cluster.saved = directory / "backup", cluster.content()
+        assert (cluster.saved["hits"], cluster.saved["notes"]) == ([5, 7], "abc")
+        yield cluster
+
+
+@pytest.fixture
+def new(tmp_path, monkeypatch):
+    monkeypatch.setattr(restoring, "TAKEOVER_PAUSE", 0)
+    with Embedded(tmp_path).running() as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_everything_is_restored_into_a_cluster_of_another_size(old, size, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(progress, "LOG_INTERVAL", 0)
+    with Embedded(tmp_path, size).running() as new:
+        assert new.run(f"backup restore {old.backup}") == 2
+        assert new.run(f"backup restore {old.backup} {ROOT}") == 0
+        shown = capsys.readouterr().err
+        assert "wrote 2 keys of 2 keys, 100 %" in shown and ("hits had 2 replicas" in shown) == (size == 1)
+        assert new.content() == old.saved
+        for keyspace in ("", "orders"):
+            with new.client(keyspace=keyspace) as client, pytest.raises(Compacted):
+                client.range("a", revision=10**9)
+        new.notes.add("d")
+        assert new.run(f"backup restore {old.backup} {ROOT}") == 1
+    if size == 1:
+        with new.running():
+            assert new.content() == old.saved | {"notes": "abcd"}
+
+
+def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated(old, new, monkeypatch, capsys):
+    send, seen = restoring.Restore._send, []
+
+    def interrupted(self, action):
+        kind = type(action), getattr(action, "pairs", None), getattr(action, "roles", None)
+        if kind not in seen:
+            seen.append(kind)
+            raise OSError("interrupted")
+        send(self, action)
+
+    monkeypatch.setattr(restoring.Restore, "_send", interrupted)
+    for _ in range(10):
+        if (code := new.run(f"backup restore {old.backup} {ROOT}")) != 3:
+            break
+        for line in ("put key 3", "mirror failover --source-is-down", f"backup save {new.directory}/partial"):
+            assert new.run(f"{line} {ROOT}") == 1
+        with pytest.raises(Refused, match="backup restore"):
+            new.notes.add("x")
+        new.run(f"status {ROOT}")
+        assert "restore is incomplete" in capsys.readouterr().out
+    assert code == 0 and len(seen) >= 6 and new.content() == old.saved
+
+
+def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):
+    def overtaken(*arguments):
+        monkeypatch.setattr(restoring, "put_values", put_values)
+        assert new.run(f"backup restore {old.backup} {ROOT}") == 0
+        return put_values(*arguments)
+
+    put_values = restoring.put_values
+    monkeypatch.setattr(restoring, "put_values", overtaken)
+    monkeypatch.setattr(restoring, "CONFIRM_INTERVAL", 0)
+    assert new.run(f"backup restore {old.backup} {ROOT}") == 3
+    assert new.content() == old.saved
+
+
+def test_a_cluster_with_data_is_not_overwritten(old, new, capsys):
+    new.notes.add("x")
+    for cluster in (old, new):
+        assert cluster.run(f"backup restore {old.backup} {ROOT}") == 1
+        assert "new cluster" in capsys.readouterr().err
+    assert new.notes.initials() == "x"
+
+
+def test_the_file_of_the_default_keyspace_is_an_ordinary_snapshot_with_the_objects(old, tmp_path):
+    [file] = old.backup.glob("*-default.db")
+    subprocess.run([TOOLS / "etcdutl", "snapshot", "restore", file, "--data-dir", tmp_path / "etcd"], check=True)
+    assert main(["snapshot", "restore", str(file), "--data-dir", str(tmp_path / "data")]) == 0
+    with blocking.Node(notes := blocking.replicate(Notes), data_dir=tmp_path / "data", timeout=60):
+        assert notes.initials() == "abc"
+
+
+def test_each_missing_or_changed_file_is_found(old, tmp_path, capsys):
+    copy = shutil.copytree(old.backup, tmp_path / "copy")
+    for file in list(copy.iterdir()):
+        data = file.read_bytes()
+        for wrong in (None, data[: len(data) // 2], data.replace(b"2", b"3", 1)):
+            file.unlink() if wrong is None else file.write_bytes(wrong)
+            assert main(["backup", "verify", str(copy)]) == 1 and file.name in capsys.readouterr().err
+        file.write_bytes(data)
+    (copy / MANIFEST).write_text((copy / MANIFEST).read_text(), "utf-16", newline="\r\n")
+    assert main(["backup", "verify", str(copy)]) == 0
+    (copy / MANIFEST).write_text('{"ostraka_backup": 2}')
+    assert main(["backup", "verify", str(copy)]) == 1 and "newer version" in capsys.readouterr().err
+
+
+@pytest.fixture
+def s3(tmp_path, monkeypatch):
+    """The URL of a prefix in a MinIO on loopback. No setting or credential of this machine is used."""
+    if not (program := shutil.which("minio")):
+        pytest.skip("minio is not installed")
+    boto3 = pytest.importorskip("boto3")
+    [at] = choose_addresses(1)
+    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    for name, value in {
+        "AWS_ACCESS_KEY_ID": "dummy",
+        "AWS_SECRET_ACCESS_KEY": "dummy-secret",
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{at.client}",
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+    }.items():
+        monkeypatch.setenv(name, value)
+    environment = {"HOME": str(tmp_path), "MINIO_ROOT_USER": "dummy", "MINIO_ROOT_PASSWORD": "dummy-secret"}
+    environment |= dict.fromkeys(("MINIO_UPDATE", "MINIO_CALLHOME_ENABLE", "MINIO_BROWSER"), "off")
+    command, log = [program, "server", "--address", f"127.0.0.1:{at.client}", tmp_path / "s3"], tmp_path / "s3.log"
+    with log.open("wb") as out, subprocess.Popen(command, env=environment, stdout=out, stderr=out) as server:
+        try:
+            until(lambda: "API:" in log.read_text(), "minio serves")
+            boto3.Session().client("s3").create_bucket(Bucket="backups")
+            yield "s3://backups/grün+1/monday"
+        finally:
+            server.kill()
+
+
+@pytest.mark.parametrize("kind", ["tmp_path", "s3"])
+def test_an_interrupted_save_is_no_backup_and_is_repeated(old, new, kind, request, monkeypatch):
+    def interrupt(*arguments, **named):
+        raise KeyboardInterrupt
+
+    place = f"{request.getfixturevalue(kind)}/a/b"
+    location = location_of(place)
+    with monkeypatch.context() as killed:
+        killed.setattr(saving, "_download", lambda client, path: Path(path).write_bytes(bytes(9 << 20)))
+        killed.setattr(saving, "save_bucket", interrupt)
+        killed.setattr(saving, "_delete_parts", interrupt)
+        assert old.run(f"backup save {place} {ROOT}") == 130
+    assert len(location.names()) == 2 and new.run(f"backup restore {place} {ROOT}") == 1
+    location.create("other.db", b"")
+    assert [old.run(f"backup save {place}/ {ROOT}") for _ in range(2)] == [0, 1]
+    assert len(location.names()) == 5 and "other.db" in location.names()
+    with pytest.raises(FileExistsError):
+        location.create(MANIFEST, b"of a concurrent save")
+    assert new.run(f"backup restore {place} {ROOT}") == 0 and new.content() == old.saved
+
+
+def test_errors_of_s3_name_their_cause(s3, monkeypatch, capsys):
+    assert main(["backup", "verify", "s3://missing"]) == 1 and "NoSuchBucket" in capsys.readouterr().err
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+    assert main(["backup", "verify", s3]) == 1 and "SignatureDoesNotMatch" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("ranges", "expected"), [(0, 0), (1000, 1000), (1001, 501), (5000, 1000)])
+def test_the_split_keys_fit_a_new_keyspace(ranges, expected):
+    assert len(saving._splits([etcd.KeyspaceRange(key=b"%d" % number) for number in range(ranges)])) == expected
+
+
+def test_files_are_read_without_keeping_their_keys(tmp_path):
+    keys = [b"%010000d" % number for number in range(1000)]
+    rows = [change_row(encode_change_id(2, sub), KeyValue(key, 2, 2, 1, b"")) for sub, key in enumerate(keys)]
+    (tmp_path / "db").write_bytes(b"".join(with_digest(lambda: [(b"key", rows)])))
+    (tmp_path / "jsonl").write_bytes(b"".join(bucket_file.lines(etcd.Bucket(), [etcd.BucketPair(key=k) for k in keys])))
+    tracemalloc.start()
+    try:
+        counts = sum(1 for _ in newest_pairs(open_backup(tmp_path / "db"))), bucket_file.check(tmp_path / "jsonl")[1]
+        assert counts == (1000, 1000) and tracemalloc.get_traced_memory()[1] < 4 << 20
+    finally:
+        tracemalloc.stop()

@@ -70,6 +70,7 @@ class MemberProcess:
         self.address: Final = address
         self.data: Final = directory / name
         self.log: Final = directory / f"{name}.log"
+        self.zone = ""
         self.process: Popen[bytes] | None = None
         self.stdin: int = DEVNULL  # The file descriptor of the process's standard input.
         self.is_paused = False  # True while the process is suspended by `signal`.
@@ -165,12 +166,13 @@ class Cluster:
         flags: Sequence[str] = (),
         sleep: Callable[[float], None] = time.sleep,
         tls: ssl.SSLContext | None = None,
+        zones: Sequence[str] = (),
     ) -> None:
         """`command`: starts a server, with etcd's flags added. `flags`: additional flags for all nodes.
 
         `tls`: use `https://`, and check the nodes with this context. Then `flags` must contain their certificates.
 
-        `sleep`: called for each wait; an exception from it ends the wait.
+        `sleep`: called for each wait; an exception from it ends the wait. `zones`: the nodes get these in turn.
 
         Raises ClusterFailed if `directory` has a cluster with another number of nodes.
         """
@@ -188,7 +190,9 @@ class Cluster:
                 f"{directory} has a cluster of {len(addresses)} nodes, not of {size}: "
                 f"request {len(addresses)} nodes, or give another directory"
             )
-        self.nodes: list[MemberProcess] = []
+        self.zones: Final = tuple(zones)
+        self.nodes: list[MemberProcess] = []  # The members.
+        self.data_nodes: list[MemberProcess] = []
         self._create_nodes(addresses or choose_addresses(size))
         self.keys: Final = self._make_keys() if ENGINES[consensus].signs else None
         if self.fresh and (existing := [str(node.data) for node in self.nodes if node.data.exists()]):
@@ -203,6 +207,28 @@ class Cluster:
     @property
     def endpoints(self) -> list[str]:
         return [node.endpoint for node in self.nodes]
+
+    @property
+    def all_nodes(self) -> list[MemberProcess]:
+        return self.nodes + self.data_nodes
+
+    def add_data_node(self, zone: str = "", flags: Sequence[str] = ()) -> MemberProcess:
+        """Start the next data node, without waiting for it. In a restarted cluster, it has its former data.
+
+        `zone`: default: the next of `zones`. `flags`: as for `launch`.
+        """
+        name = f"d{len(self.data_nodes) + 1}"
+        saved = self.directory / f"{name}.{ADDRESSES}"
+        if not (self.directory / name).exists():
+            saved.write_bytes(msgspec.json.encode(choose_addresses(1)[0]))
+        node = MemberProcess(name, msgspec.json.decode(saved.read_bytes(), type=Address), self.directory, self.tls)
+        node.zone = zone or self._zone_of(len(self.all_nodes))
+        self.data_nodes.append(node)
+        self.launch(node, flags)
+        return node
+
+    def _zone_of(self, place: int) -> str:
+        return self.zones[place % len(self.zones)] if self.zones else ""
 
     def start(self) -> None:
         """Start all nodes and wait until each serves. Raises ClusterFailed, PortTaken."""
@@ -233,7 +259,7 @@ class Cluster:
         Raises ClusterFailed; PortTaken if a node has ended because another process uses its port.
         """
         deadline = time.monotonic() + within
-        awaited = self.nodes if nodes is None else nodes
+        awaited = self.all_nodes if nodes is None else nodes
         while waiting := [node for node in awaited if not node.healthy()]:
             self.check(awaited)
             if time.monotonic() > deadline:
@@ -244,7 +270,7 @@ class Cluster:
 
     def check(self, nodes: Sequence[MemberProcess] | None = None) -> None:
         """Raise ClusterFailed if one of these nodes has ended; None: any node."""
-        for node in self.nodes if nodes is None else nodes:
+        for node in self.all_nodes if nodes is None else nodes:
             if node.process is None or node.process.poll() is None:
                 continue
             tail = node.log_tail()
@@ -258,11 +284,11 @@ class Cluster:
 
     def stop(self) -> None:
         """Send SIGTERM to all processes. Kill those that have not ended after `STOP_TIMEOUT`."""
-        for node in self.nodes:
+        for node in self.all_nodes:
             node.signal(signal.SIGTERM)
             node.signal(signal.SIGCONT)
         deadline = time.monotonic() + STOP_TIMEOUT
-        for node in self.nodes:
+        for node in self.all_nodes:
             if node.process is not None:
                 with contextlib.suppress(TimeoutExpired):
                     node.process.wait(timeout=max(0.0, deadline - time.monotonic()))
@@ -271,11 +297,13 @@ class Cluster:
     def node_flags(self, node: MemberProcess) -> list[str]:
         """The flags of a node for etcd's or Ostraka's server."""
         members = ",".join(f"{each.name}={each.peer_url}" for each in self.nodes)
+        founding = "--initial-cluster", members, "--initial-cluster-token", "loopback"
         return [
             *("--name", node.name, "--data-dir", str(node.data)),
             *("--listen-client-urls", node.client_url, "--advertise-client-urls", node.client_url),
             *("--listen-peer-urls", node.peer_url, "--initial-advertise-peer-urls", node.peer_url),
-            *("--initial-cluster", members, "--initial-cluster-token", "loopback"),
+            *(("--join", ",".join(each.client_url for each in self.nodes)) if node in self.data_nodes else founding),
+            *(("--zone", node.zone) if node.zone else ()),
             *(("--consensus", self.consensus) if self.consensus != "raft" else ()),
             *(("--node-key", f"{self.keys}/{node.name}.key") if self.keys else ()),
             *(("--cluster-keys", f"{self.keys}/{CLUSTER_KEYS_FILE}") if self.keys else ()),
@@ -292,6 +320,8 @@ class Cluster:
             MemberProcess(f"n{number}", address, self.directory, self.tls)
             for number, address in enumerate(addresses, start=1)
         ]
+        for place, node in enumerate(self.nodes):
+            node.zone = self._zone_of(place)
 
     def _saved_addresses(self) -> list[Address] | None:
         path = self.directory / ADDRESSES

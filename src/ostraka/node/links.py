@@ -84,7 +84,7 @@ class Links:
     def link_up(self, peer: NodeId) -> None:
         self._host.connected.add(peer)
         if peer in self.directory.data_nodes:
-            self.need(peer)  # With its URL, the network checks its certificate, and notices a closed port.
+            self.need(peer)  # With its URL, the network can restore the link, and notices a closed port.
         self._rollbacks.testify(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))
         self.calls.link_up(peer)

@@ -17,7 +17,7 @@ from ostraka.storage.disk import Disk, Files
 from ostraka.storage.identity import RESTORE_ADVICE, version_in
 
 FILE: Final = "birth"
-FORMAT: Final = 2  # Format 2 names the engine. Members that run Raft still write format 1.
+FORMAT: Final = 3  # Only data nodes write format 3. Format 2 names the engine. Members that run Raft write format 1.
 _NEW: Final = "birth.new"
 
 
@@ -34,6 +34,7 @@ class Birth(msgspec.Struct, frozen=True):
     consensus: str = "raft"  # The engine that wrote the log.
     keys: dict[NodeId, bytes] = {}  # Public keys of the initial members and of this one; only with PBFT.
     index: Index = 0  # The log position of the restored state that the member began with; 0: it had no state.
+    machine: NodeId = 0  # Only a data node has one: see `database.commands.Node`.
 
 
 _decode: Final = msgspec.json.Decoder(Birth).decode
@@ -61,7 +62,7 @@ def read_birth(disk: Files) -> Birth:
 def write_birth(disk: Disk, birth: Birth) -> None:
     """Write the record atomically and durably. Blocks. Raises OSError."""
     # A version that knows only format 1 knows only Raft, and must refuse the log of another engine.
-    version = 1 if birth.consensus == "raft" else FORMAT
+    version = FORMAT if birth.machine else 1 if birth.consensus == "raft" else 2
     text = b"ostraka birth %d\n%s\n" % (version, msgspec.json.encode(birth))
     file = disk.create(_NEW)
     file.append(text + b"crc32c %08x\n" % google_crc32c.value(text))

@@ -1,9 +1,11 @@
-"""The request of a new member for the list of members. The new member doesn't know its own id yet."""
+"""Connections to a peer port that are no links: a new node's request for the members, and one for a client."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
 
 import msgspec
@@ -23,6 +25,29 @@ async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[
 
     Raises OSError with the reason.
     """
+    newcomer = msgspec.structs.replace(hello, channel=wire.NEWCOMER)
+    async with _greeted(url, newcomer, credentials) as (answer, reader, transport):
+        roster = wire.decode_roster(await _read_frame(reader))
+        transport.close()
+        return answer, roster
+
+
+async def open_for_client(
+    url: str, hello: wire.ClientHello, credentials: Credentials, protocol: asyncio.Protocol
+) -> asyncio.Transport:
+    """Open a connection on which the node at this URL serves a client. Raises OSError with the reason."""
+    async with _greeted(url, hello, credentials) as (_, _, transport):
+        if transport.is_closing():
+            raise ConnectionAbortedError("it has closed the connection")
+        transport.set_protocol(protocol)  # No input is lost, since the client speaks first.
+        return transport
+
+
+@asynccontextmanager
+async def _greeted(
+    url: str, hello: Hello, credentials: Credentials
+) -> AsyncIterator[tuple[Hello, asyncio.StreamReader, asyncio.Transport]]:
+    """A connection whose peer has accepted this hello, with its answer. An error closes it, and becomes an OSError."""
     reader = asyncio.StreamReader()
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
@@ -30,16 +55,17 @@ async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[
             try:
                 if reason := credentials.find_objection(transport):
                     raise ConnectionRefusedError(reason)
-                frame = wire.encode(msgspec.structs.replace(hello, channel=wire.NEWCOMER))
+                frame = wire.encode(hello)
                 transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
                 answer = wire.decode_hello(await _read_frame(reader))
                 if reason := answer.refusal or wire.find_mismatch(
                     answer, msgspec.structs.replace(hello, cluster=answer.cluster)
                 ):
                     raise ConnectionRefusedError(reason)
-                return answer, wire.decode_roster(await _read_frame(reader))
-            finally:
+                yield answer, reader, transport
+            except BaseException:
                 transport.close()
+                raise
     except ssl.SSLError as error:
         raise ConnectionRefusedError(f"the TLS handshake failed: {explain(error)}") from error
     except (msgspec.DecodeError, UnicodeError):

@@ -3,7 +3,8 @@
 The member with the lower id connects and sends a `Hello`. The other member answers with its own, and the first one
 confirms with a second `Hello`. Either member may refuse with a reason, which both log. If the member with the lower id
 doesn't connect for two seconds, the other one does, because the first may not know it yet, or may have removed it.
-After a connection is lost, both members call at once: see `_redial`.
+After a connection is lost, both members call at once: see `_redial`. Data nodes get their links on demand, so
+whoever needs one calls at once.
 
 All frames of one turn of the event loop are sent with one write. A connection with a full queue drops frames, because
 the consensus protocols expect a network that loses messages.
@@ -27,6 +28,7 @@ import msgspec
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal
+from ostraka.transport.join_query import open_for_client
 from ostraka.transport.network import Channel, Receiver
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
@@ -85,6 +87,9 @@ class TcpNetwork:
         self.admit = admit
         # True if a member was removed from the cluster permanently.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
+        self.data_node_url: Callable[[NodeId], str] = lambda node: ""  # "": that is no data node.
+        # Returns the server for a client of another node; None if there is none now.
+        self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
         self.tell_roster: TellRoster = lambda tell: tell(None)
         self.has_data: Callable[[], bool] = lambda: True  # False while this member has taken no part in a cluster.
         # True once this member's disk is registered. A peer that knows another one is from another restore of a backup.
@@ -152,6 +157,19 @@ class TcpNetwork:
         """The connected nodes that know `wire.Report`. It came with the same release as `Hello.redials`."""
         return {link.peer for link in self._links.values() if link.channel == Channel.CONSENSUS and link.peer_redials}
 
+    async def open_for_client(
+        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol
+    ) -> asyncio.Transport:
+        """Open a connection on which this node serves a client: see `wire.ClientHello`. Raises OSError."""
+        link, url = self._links.get((node, Channel.CONSENSUS)), self.members.get(node)
+        if not url:
+            raise ConnectionRefusedError("its address is not known yet")
+        url = url if link is not None and not link.has_tls else self._upgraded(url)
+        self._check_scheme(url)
+        fields = msgspec.structs.asdict(self.hello)
+        fields.update(channel=wire.FOR_CLIENT, user=user, address=address)
+        return await open_for_client(url, wire.ClientHello(**fields), self.credentials, protocol)
+
     def round_trip_times(self) -> dict[NodeId, float]:
         """The round-trip time to each connected member in seconds, if the system can measure it."""
         links = [link for (_, channel), link in sorted(self._links.items()) if channel == Channel.CONSENSUS]
@@ -199,7 +217,8 @@ class TcpNetwork:
         """
         wait, tries_tls = MIN_RETRY_DELAY, False
         while True:
-            while member < self.hello.member:
+            on_demand = bool(self.data_node_url(member) or self.data_node_url(self.hello.member))
+            while member < self.hello.member and not on_demand:
                 may_lack_tls = self._upgraded(self.members[member]) != self.members[member]  # Then it can't call.
                 await asyncio.sleep(RESTART_RETRY_DELAY if may_lack_tls else CONNECT_BACK_DELAY)
                 if (member, channel) not in self._links:
@@ -209,7 +228,7 @@ class TcpNetwork:
             url, tries_tls = self.members[member], not tries_tls
             try:
                 connection = self._links.get((member, channel))  # `_redial` may have made it.
-                if connection is None or not connection.is_caller or connection.is_closed_here:
+                if connection is None or not (connection.is_caller or on_demand) or connection.is_closed_here:
                     connection = await self._open_connection(member, channel, self._upgraded(url) if tries_tls else url)
                 try:
                     await connection.closed
@@ -246,11 +265,14 @@ class TcpNetwork:
         if (member, Channel.CONSENSUS) not in self._links and (refused or member in self._unreported):
             self._report_down(member, refused)
 
-    async def _open_connection(self, member: NodeId, channel: Channel, url: str) -> _Connection:
+    def _check_scheme(self, url: str) -> None:
         if not uses_tls(url) and self._requires_certificates and not self.upgrades_to_tls:
             raise ConnectionRefusedError(
                 "its peer URL has no TLS, and this member requires certificates: it has to call this one, by TLS"
             )
+
+    async def _open_connection(self, member: NodeId, channel: Channel, url: str) -> _Connection:
+        self._check_scheme(url)
         async with asyncio.timeout(PEER_TIMEOUT):
             _, connection = await dial(url, self.credentials, partial(_Connection, self, channel, expected=member))
         return connection
@@ -526,6 +548,8 @@ class _Connection(asyncio.Protocol):
         """Handle a `Hello` of the peer: its first one, or the confirmation. Returns False if the peer is refused."""
         try:
             hello = wire.decode_hello(frame)
+            if hello.channel == wire.FOR_CLIENT and not self.is_caller and not self._hello_accepted:
+                hello = wire.decode_client_hello(frame)
         except (msgspec.DecodeError, msgspec.ValidationError):
             return self._refuse("this is not an Ostraka peer port")
         if hello.channel == wire.NEWCOMER and not self.is_caller:
@@ -544,6 +568,8 @@ class _Connection(asyncio.Protocol):
             return self._refuse(reason)
         if reason := self.network.admit(hello):
             return self._refuse(reason, disowned=True)
+        if isinstance(hello, wire.ClientHello):
+            return self._pass_to_listener(hello)
         self.peer = hello.member
         self.channel = Channel(hello.channel)
         if self.is_caller or not self._hello_accepted:
@@ -559,6 +585,20 @@ class _Connection(asyncio.Protocol):
         self.network.add_link(self)
         return not self.is_closed_here
 
+    def _pass_to_listener(self, hello: wire.ClientHello) -> bool:
+        """Let the server for clients continue with this connection. Returns False."""
+        network = self.network
+        is_known = hello.member in network.members  # Then its disk and its certificate have been checked.
+        has_data_node = network.data_node_url(hello.member) or network.data_node_url(network.hello.member)
+        protocol = network.serve_client(hello) if is_known and has_data_node else None
+        if protocol is None or self._transport is None:
+            return self._refuse("it does not serve the clients of this node now")
+        self._send_hello("")
+        self.connection_lost(None)
+        self._transport.set_protocol(protocol)
+        protocol.connection_made(self._transport)
+        return False
+
     def _mark_identified(self) -> None:
         """Stop counting this connection as unidentified, since its handshake has ended."""
         self.network.unidentified.pop(self, None)
@@ -566,13 +606,13 @@ class _Connection(asyncio.Protocol):
 
     def _check_member(self, hello: Hello) -> str:
         """Check that the peer is a member, and the one that this member has called. Returns the problem, or ""."""
-        if hello.channel not in tuple(Channel):
+        if hello.channel not in tuple(Channel) and not isinstance(hello, wire.ClientHello):
             return f"there is no channel {hello.channel}"
         if hello.member not in self.network.members and not self.has_newer_configuration:
             return f"{hello.member:x} is not a member of this cluster"
         if self.is_caller and hello.member != self.peer:
             return f"member {self.peer:x} was called, and {hello.member:x} answered: compare the peer URLs"
-        return self.find_wrong_host(self.network.members.get(hello.member, ""))
+        return self.find_wrong_host(self.network.members.get(hello.member) or self.network.data_node_url(hello.member))
 
     def find_wrong_host(self, url: str) -> str:
         """The reason why the certificate of a caller does not belong to the member at `url`; "" if it does."""

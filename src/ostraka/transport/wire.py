@@ -43,6 +43,17 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     redials: bool = False  # The sender calls at once after it has lost a connection. Earlier releases don't.
 
 
+FOR_CLIENT: Final = 0xFE
+"""The `Hello.channel` of a `ClientHello`."""
+
+
+class ClientHello(Hello, frozen=True):
+    """A node opens a connection for one of its clients. After the answer, it is like one to the clients' port."""
+
+    user: str = ""  # The CommonName in the client's verified certificate.
+    address: str = ""
+
+
 class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base class of all frames after the handshake."""
 
@@ -229,6 +240,8 @@ decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
 """Decodes a frame. Raises `msgspec.DecodeError`."""
 decode_roster: Final = msgspec.msgpack.Decoder(Roster).decode
 """Decodes a roster. Raises `msgspec.DecodeError`."""
+decode_client_hello: Final = msgspec.msgpack.Decoder(ClientHello).decode
+"""Decodes a hello with the channel `FOR_CLIENT`. Raises `msgspec.DecodeError`."""
 decode_hello: Final = msgspec.msgpack.Decoder(Hello).decode
 """Decodes a hello. Raises `msgspec.DecodeError`."""
 

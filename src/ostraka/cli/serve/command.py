@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -65,6 +66,10 @@ def run(arguments: Sequence[str]) -> int:
     gc.disable()  # Garbage collection would take a tenth of the start's CPU time. The server enables it afterwards.
     from ostraka.server.process import server
 
+    if config.join:
+        from ostraka.cli.serve.join import join
+
+        return server.serve(config, warnings, _make_dashboard, partial(join, config, settings))
     return server.serve(config, warnings, _make_dashboard)
 
 
@@ -88,14 +93,31 @@ def configure(arguments: Sequence[str], environment: Mapping[str, str]) -> tuple
 
 def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     """Turn settings into a checked configuration, and add to the warnings. Raises ConfigurationError."""
+    if _list(settings, "join"):
+        from ostraka.cli.serve.join import with_defaults  # A member does not load the client.
+
+        settings = with_defaults(settings)
     _check_support(settings, warnings)
     text = {name: setting.text for name, setting in settings.items()}
     _require_advertised_urls(text)
+    config = msgspec.structs.replace(
+        _member_config(settings, text),
+        join=_optional_urls(settings, "join"),
+        zone=text.get("zone", ""),
+        processes=_number(settings, "processes", 1, minimum=1),
+        process_peer_port=_number(settings, "process-peer-port", 0),
+    )
+    check(config)
+    _add_warnings(config, text, warnings)
+    return config
+
+
+def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> ServerConfig:
     default = ServerConfig()
     name = text.get("name") or default.name
     peers = _urls(settings, "initial-advertise-peer-urls", default.initial_advertise_peer_urls)
     state = _one_of(settings, "initial-cluster-state", ("new", "existing", "auto"), "new")
-    config = ServerConfig(
+    return ServerConfig(
         name=name,
         data_dir=Path(text.get("data-dir") or f"{name}.ostraka"),
         wal_dir=_path(settings, "wal-dir"),
@@ -143,9 +165,6 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         log_format=_one_of(settings, "log-format", logs.FORMATS, default.log_format),
         log_outputs=_list(settings, "log-outputs") or default.log_outputs,
     )
-    check(config)
-    _add_warnings(config, text, warnings)
-    return config
 
 
 def _require_advertised_urls(text: Mapping[str, str]) -> None:
@@ -168,7 +187,7 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
         if any(map(uses_tls, urls)):
             open_urls = [url for url in urls if url.startswith("http://")]
             warnings += [f"{url} has no TLS, so it is open to callers without a certificate" for url in open_urls]
-    if len(config.initial_cluster) > 1:
+    if len(config.initial_cluster) > 1 or config.join:
         warnings += [
             f"other members call this one at {url}, but --listen-peer-urls is {','.join(config.listen_peer_urls)}: "
             "unless a proxy forwards their connections, listen there"

@@ -70,6 +70,20 @@ SUPPORTED: tuple[Flag, ...] = (
         "      It founds a cluster if all of them run and have no data. Otherwise it waits until it is added.",
     ),
     Flag(
+        "join",
+        T,
+        "",
+        "Run a data node instead of a member: client URLs of the cluster, comma-separated. Its default peer URL has\n"
+        "      the address from which this machine reaches the first of them, and is also its default name.",
+    ),
+    Flag("join-user", T, "", "NAME:PASSWORD of a user with the role root, for the first start with --join."),
+    Flag("join-cacert", T, "", "CAs of the servers of --join, in PEM format. Default: the CAs of the system."),
+    Flag("join-cert", T, "", "Client certificate for --join, if the servers require one."),
+    Flag("join-key", T, "", "Private key of --join-cert."),
+    Flag("zone", T, "", "Failure domain of this node, such as a rack. Replicas are placed in different zones."),
+    Flag("processes", N, "1", "Number of processes behind the clients' port. All but the first are data nodes."),
+    Flag("process-peer-port", N, "0", "Peer port of the second process; the others follow it. 0: the peer port + 10."),
+    Flag(
         "peer-tls-upgrade",
         B,
         "false",
@@ -373,7 +387,7 @@ def usage() -> str:
         "Usage: ostraka serve [flags]",
         "       ostraka serve --version",
         "",
-        "Run one member of a cluster. It accepts etcd's flags, and has a few of its own. Flags and their defaults:",
+        "Run one node of a cluster. It accepts etcd's flags, and has a few of its own. Flags and their defaults:",
         "",
     ]
     for flag in SUPPORTED:

@@ -44,7 +44,7 @@ def read_settings(
         _check_kind(name, setting)
     for name in sorted(in_file.keys() & settings.keys() - from_flags.keys()):
         (text, variable), (other, key) = settings[name], in_file[name]
-        if normal(name, text) != normal(name, other):
+        if normal(name, text) != normal(name, other) and name != "join-user":  # A password is not logged.
             warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
     return {**in_file, **settings}, question
 
@@ -112,7 +112,8 @@ def quotes_error(variable: str, text: str) -> str:
     """The error message for an environment variable whose value is in quotes; "" if it is not."""
     if len(text) < 2 or text[0] != text[-1] or text[0] not in "\"'":
         return ""
-    return f"{variable} is {text}: remove the quotes (`docker --env-file` takes them as part of the value)"
+    shown = "in quotes" if variable.endswith("JOIN_USER") else text
+    return f"{variable} is {shown}: remove the quotes (`docker --env-file` takes them as part of the value)"
 
 
 def _check_kind(name: str, setting: Setting) -> None:

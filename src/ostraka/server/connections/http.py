@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import h11
@@ -48,15 +49,17 @@ class HttpPages:
         has_gateway: bool = True,
         browsers: BrowserRules | None = None,
         dashboard: ASGIApp | None = None,
+        metrics_of: Callable[[str], Awaitable[bytes | None]] | None = None,
     ) -> None:
         """`router` serves the calls of the JSON gateway, if there is one. `dashboard` serves the pages below /ui.
 
-        `browsers`: the rules for requests to both.
+        `browsers`: the rules for requests to both. `metrics_of`: see `process_metrics`.
         """
         browsers = browsers or BrowserRules()
         self.gateway: Final = JsonGateway(member, router)
         self.registry: Final = registry
         self._probes: Final = probes
+        self._metrics_of: Final = metrics_of
         registry.register(ProbeMetrics(probes))
         routes = [Route(path, self.probe, methods=["GET"]) for path in probes.paths]
         monitoring = [*routes, Route("/metrics", self.metrics, methods=["GET"])]
@@ -85,7 +88,11 @@ class HttpPages:
         return JSONResponse(versions)
 
     async def metrics(self, request: Request) -> Response:
-        return Response(generate_latest(self.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+        try:
+            other = self._metrics_of and await self._metrics_of(request.query_params.get("process", "1"))
+        except OSError as error:
+            return PlainTextResponse(f"{error}\n", status_code=503)
+        return Response(other or generate_latest(self.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
 
 
 async def _to_dashboard(request: Request) -> Response:

@@ -51,6 +51,7 @@ from ostraka.transport.http2.frames import PREFACE
 from ostraka.transport.http2.server import MAX_STREAMS, Receiver, Route, Router, ServerCall, ServerConnection
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TLS_HANDSHAKE, TlsAcceptor, address_text
+from ostraka.transport.wire import ClientHello
 
 if TYPE_CHECKING:
     from ostraka.server.connections.http import Http1Server
@@ -148,6 +149,11 @@ class Listener:
             self._servers.append(await create(detector, sock=sock, backlog=BACKLOG))
         self._next_tick = self.loop.time()
         self._tick()
+
+    def serve_forwarded(self, hello: ClientHello) -> asyncio.Protocol | None:
+        """The server for a connection that another node has opened for its client; None if there is none now."""
+        is_served = self.member.ready and not self.is_stopping and self.admits(False)
+        return ProtocolDetector(self, False, forwarded=hello) if is_served else None
 
     def serve_early_connections(self) -> None:
         """Serve the gRPC connections that came before this member was ready."""
@@ -377,11 +383,12 @@ class ProtocolDetector(asyncio.Protocol):
         refusal: str = "",
         keyspace: str = "",
         only: Only | None = None,
+        forwarded: ClientHello | None = None,
     ) -> None:
         """`monitoring`: the connection gets only metrics and health checks.
 
         `refusal`: the error that the client gets for every request; "" if it is served. `keyspace`: the name of the
-        keyspace to which the port belongs; "": the client names it.
+        keyspace to which the port belongs; "": the client names it. `forwarded`: the client behind a data node.
         """
         self._listener: Final = listener
         self._monitoring: Final = monitoring
@@ -389,6 +396,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._refusal = refusal
         self._keyspace: Final = keyspace
         self._only: Final = only
+        self._forwarded: Final = forwarded
         self._transport: asyncio.Transport
         self.is_early = False  # True for a gRPC connection while this member isn't ready.
         self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
@@ -517,6 +525,9 @@ class ProtocolDetector(asyncio.Protocol):
         del self._listener.undecided[self]
         self._transport.set_protocol(protocol)
         protocol.connection_made(self._transport)
+        if self._forwarded is not None and isinstance(protocol, GrpcProtocol):  # Never use the node's own certificate.
+            protocol.connection.client_name = self._forwarded.user
+            protocol.connection.client_address = self._forwarded.address
         protocol.data_received(self._data)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from ostraka.consensus.quorum import faulty
+from ostraka.database.commands import Node
 from ostraka.errors import ConfigurationError, Removed, Unavailable, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
 from ostraka.model.signing import domain
@@ -46,6 +47,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     cluster: int
     members: tuple[wire.RosterMember, ...]
     first: tuple[tuple[NodeId, bytes], ...] = ()
+    node: Node | None = None  # The new data node; None for a member.
 
 
 def must_join(config: ServerConfig) -> bool:
@@ -180,14 +182,19 @@ def load_or_create_identity(
     if found is not None:
         birth = read_birth(disk)
         check_identity(config, found, birth)
-        if keys.get(config.member_id) != birth.keys.get(found.member):
+        if not birth.machine and keys.get(config.member_id) != birth.keys.get(found.member):
             raise WrongIdentity(
                 f"{config.data_dir} belongs to a member with another key than the one in {config.node_key}: a member "
                 "keeps its key for life; give the one that it was first started with"
             )
         return found, birth
     disk_id = dice.getrandbits(63) + 1
-    if joined is None and not config.existing:
+    if joined is not None and joined.node is not None:
+        node = joined.node
+        peers = {each.member: each.peer_urls for each in joined.members} | {node.id: node.peer_urls}
+        identity = Identity(joined.cluster, node.id, node.disk)
+        birth = Birth("", (), peers, config.name, config.protocol, machine=node.machine)
+    elif joined is None and not config.existing:
         ids = config.member_ids()
         peers = {ids[name]: urls for name, urls in config.initial_cluster.items()}
         identity = Identity(config.cluster_id, config.member_id, disk_id)
@@ -235,6 +242,9 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
             f"{config.data_dir} holds the log of consensus {birth.consensus}, and --consensus is {config.protocol}: "
             f"give {flags}, or another --data-dir"
         )
+    if config.is_data_node or birth.machine:
+        _check_data_node(config, found, birth)
+        return
     if birth.token != config.token and not config.existing:
         raise WrongIdentity(
             f"{config.data_dir} belongs to cluster {found.cluster:016x}, which began with the token {birth.token!r}: "
@@ -252,13 +262,28 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
         )
 
 
+def _check_data_node(config: ServerConfig, found: Identity, birth: Birth) -> None:
+    """A data node keeps its address for life. Otherwise a copy of its disk could vote beside it."""
+    owner, here = f"{config.data_dir} belongs to {birth.name} ({found.member:x})", birth.peer_urls[found.member]
+    if not birth.machine:
+        raise WrongIdentity(f"{owner}, which is a member: leave out --join, or give another --data-dir")
+    if not config.is_data_node:
+        raise WrongIdentity(f"{owner}, which is a data node: give --join, or another --data-dir")
+    if {*map(endpoint, here)} != {*map(endpoint, config.initial_advertise_peer_urls)}:
+        raise WrongIdentity(
+            f"{owner} at {','.join(here)}, and a data node keeps its peer address: give that one, or join with an "
+            "empty --data-dir as a new node"
+        )
+
+
 def refuse_removed(config: ServerConfig) -> None:
     """Raise Removed if the directory is that of a member that was removed."""
     note = config.data_dir / REMOVED_FILE
     if note.exists():
+        again = "let it join again" if config.is_data_node else "add it as a new member with `ostraka member add`"
         raise Removed(
             f"{config.data_dir}: {note.read_text().strip()}, and never comes back under its old id; remove the "
-            "directory, and add it as a new member with `ostraka member add`"
+            f"directory, and {again}"
         )
 
 

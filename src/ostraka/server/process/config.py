@@ -23,6 +23,8 @@ DEFAULT_TOKEN = "etcd-cluster"  # etcd's default, so that the ids are etcd's too
 WATCH_PROGRESS_INTERVAL: Duration = 600 * SECOND  # As in etcd.
 MAX_ELECTION_TIMEOUT: Duration = 50_000 * MILLISECOND
 MIN_BACKUP_INTERVAL: Duration = SECOND
+MAX_PROCESSES = 64
+MAX_LABEL_LENGTH = 200  # Characters of a zone, and of the name of a data node.
 MAX_REQUEST_BYTES = 64 << 20  # Members send one another a request in one frame: see `wire.MAX_FRAME`.
 
 
@@ -87,6 +89,12 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     discovers: bool = False  # True if `discovery` decides whether a member without data founds or joins.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
     token: str = DEFAULT_TOKEN
+    join: tuple[str, ...] = ()  # Client URLs of the cluster that this server joins as a data node.
+    zone: str = ""
+    processes: int = 1  # See `data_nodes.processes`.
+    process_peer_port: int = 0  # The peer port of the second process; 0: the default.
+    process: int = 1  # The number of this process.
+    shared_sockets: Mapping[str, int] = msgspec.field(default_factory=dict)  # The first process's, by their URLs.
     consensus: str = "raft"  # One of `consensus.engines.ENGINES`.
     node_key: Path | None = None  # This member's private key, for consensus with signatures.
     cluster_keys: Path | None = None  # The public keys of all members.
@@ -121,6 +129,10 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         """The peer URL of each initial member, this one included, by its id."""
         ids = self.member_ids()
         return {ids[name]: urls[0] for name, urls in self.initial_cluster.items()}
+
+    @property
+    def is_data_node(self) -> bool:
+        return bool(self.join) or self.process > 1
 
     @property
     def directories(self) -> tuple[Path, ...]:
@@ -164,6 +176,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
 def check(config: ServerConfig) -> None:
     """Raise ConfigurationError, with cause and remedy, if no member can start with this configuration."""
     _check_times(config.settings)
+    _check_nodes(config)
     _check_engine(config)
     _check_quorum(config)
     keyspace_urls = tuple([url for urls in config.listen_keyspace_urls.values() for url in urls])
@@ -202,12 +215,34 @@ def check(config: ServerConfig) -> None:
         )
 
 
+def check_label(what: str, text: str) -> None:
+    """Raise ConfigurationError unless this text can be a zone, or the name of a data node."""
+    if len(text) > MAX_LABEL_LENGTH or not text.isprintable() or text != text.strip():
+        raise ConfigurationError(
+            f"{what} {text[:MAX_LABEL_LENGTH]!r} is invalid: give at most {MAX_LABEL_LENGTH} printable characters, "
+            "without spaces around them"
+        )
+
+
+def _check_nodes(config: ServerConfig) -> None:
+    check_label("--zone", config.zone)
+    for flag, is_given in (("join", config.join), ("zone", config.zone), ("processes", config.processes > 1)):
+        if is_given and config.consensus == "pbft":
+            raise ConfigurationError(f"--{flag}: a PBFT cluster has no data nodes and no zones: leave it out")
+    if config.processes > MAX_PROCESSES:
+        raise ConfigurationError(
+            f"--processes is {config.processes}: give the number of cores, at most {MAX_PROCESSES}"
+        )
+    if config.join and config.corruption_checks != CorruptionChecks():
+        raise ConfigurationError("--join: only members compare their states: leave out the checks for corruption")
+
+
 def _check_quorum(config: ServerConfig) -> None:
     size, voters = config.settings.phase2_quorum, config.member_ids().values()
     if size and config.consensus != "multipaxos":
         raise ConfigurationError(f"--phase2-quorum is for --consensus multipaxos, not {config.consensus}: leave it out")
     try:
-        phases([] if config.existing else voters, size)
+        phases([] if config.existing or config.join else voters, size)
     except ValueError as error:
         raise ConfigurationError(f"--phase2-quorum: {error}") from None
 

@@ -21,7 +21,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -43,6 +43,10 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, NodeId
 from ostraka.model.requests import Members as Configuration
+from ostraka.node.catalog.directory import CatalogDirectory, Directory
+from ostraka.node.catalog.follower import CatalogFollower
+from ostraka.node.catalog.publisher import CatalogPublisher
+from ostraka.node.catalog.registration import NodeRegistration
 from ostraka.node.flush_policy import small_volume_policy
 from ostraka.node.group import Group
 from ostraka.node.handover import Handover
@@ -57,6 +61,7 @@ from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.connections.wrong_scheme import Only
+from ostraka.server.data_nodes.joining import JOINING_FILE, describe
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process import bootstrap
@@ -108,6 +113,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from ostraka.server.connections.http import Http1Server
+    from ostraka.server.data_nodes.processes import Processes
     from ostraka.server.tasks.regular_backups import RegularBackups
 
 SWITCH_INTERVAL: Final = 0.0005  # Seconds.
@@ -123,13 +129,16 @@ RESERVED_FILES: Final = 640  # Open files for the table (512 at most), the log a
 MakeDashboard = Callable[[Member, ServerConfig, Router], "ASGIApp"]
 """Makes the application for the pages below /ui."""
 
+Join = Callable[[], Awaitable[bootstrap.JoinInfo]]
+"""Adds a new data node to its cluster."""
+
 log = logging.getLogger("ostraka.server")
 _CONNECTION_KEYS: Final = frozenset({"protocol", "transport", "task", "future", "socket"})
 """Keys in a loop's error report that concern a connection, not the node."""
 
 
 class Server:
-    """A member of a cluster, from its sockets to its disk."""
+    """A member or a data node, from its sockets to its disk."""
 
     def __init__(
         self,
@@ -171,6 +180,10 @@ class Server:
         self._scale = 1.0  # The factor for sizes on a small volume: see `disk_space`.
         self._addresses: Mapping[NodeId, str] = {}
         self._initial_members = Configuration(())
+        self._descriptors: dict[str, int] = {}  # The TCP sockets that further processes share, by their URLs.
+        self._processes: Processes | None = None
+        self._follower: CatalogFollower | None = None  # None on a member.
+        self._directory: Directory
         self.disk: ThreadDisk
         self._store: RocksStore
         self.corruption_check: CorruptionCheck
@@ -194,9 +207,10 @@ class Server:
         if for_http := self._listen("--listen-client-http-urls", config.listen_client_http_urls):
             self._only = dict.fromkeys(self._client_sockets, Only.GRPC) | dict.fromkeys(for_http, Only.HTTP)
             self._client_sockets += for_http
-        self._metrics_sockets = self._listen("--listen-metrics-urls", config.listen_metrics_urls)
         for keyspace, urls in config.listen_keyspace_urls.items():
             self._keyspace_sockets |= dict.fromkeys(self._listen("--listen-keyspace-urls", urls), keyspace)
+        shared = dict(self._descriptors)
+        self._metrics_sockets = self._listen("--listen-metrics-urls", config.listen_metrics_urls)
         peers = self._listen("--listen-peer-urls", config.listen_peer_urls)
         for directory in config.directories:
             disk_space.release_reserve_if_full(directory)
@@ -218,27 +232,56 @@ class Server:
         network.tell_roster, network.upgrades_to_tls = self._tell_roster, config.peer_tls_upgrade
         self._closers.append(network.close)
         self.host = self._make_host(identity, disk, store, network, key)
-        consensus = ENGINES[config.consensus]
+        self._node = describe(config, identity.member, identity.disk, birth.machine)
+        self._network = network
+        self._open_groups(birth)
+        self._connect_network(network)
+        self._make_services(network)
+        if config.process == 1 and (config.processes > 1 or any(config.data_dir.glob("process-*"))):
+            from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
+
+            self._processes = Processes(self.member, config, shared, self._make_dashboard)
+
+    def _open_groups(self, birth: Birth) -> None:
+        config, consensus = self.config, ENGINES[self.config.consensus]
         keyed = birth.voters if consensus.signs else ()
         self._initial_members = Configuration(birth.voters, keys=tuple([(node, birth.keys[node]) for node in keyed]))
         machine = partial(Database, byzantine=consensus.signs, make_application=self._make_application)
         settings = config.engine_settings(self._scale)
-        self.group = self.host.open_group(DEFAULT_GROUP, consensus, machine, self._initial_members, settings)
+        if config.is_data_node:
+            (config.data_dir / JOINING_FILE).unlink(missing_ok=True)
+            self._follower = CatalogFollower(self.host, machine, settings)
+            self.group = self._follower.group
+        else:
+            self.group = self.host.open_group(DEFAULT_GROUP, consensus, machine, self._initial_members, settings)
         self.keyspaces = Keyspaces(self.host, self.group, consensus, settings, config.request_timeout())
         self.buckets = Buckets(self.host, self.group, time.time_ns, partial(secrets.token_bytes, SESSION_KEY_BYTES))
+        if config.is_data_node:
+            self._directory = CatalogDirectory(self.host, self.group, self._addresses)
+            return
+        CatalogPublisher(self.host, self.group)
         urls = config.initial_cluster[config.name]
-        info = MemberInfo(identity.member, config.name, urls, config.advertise_client_urls)
+        info = MemberInfo(self._node.id, config.name, urls, config.advertise_client_urls)
         self.lifecycle = MemberLifecycle(
             self.host, self.group, birth, info, config.settings, on_registered=self._announced
         )
-        if config.peer_tls_upgrade:
+        self._directory = self.lifecycle.directory
+
+    def _connect_network(self, network: TcpNetwork) -> None:
+        """Let the network ask the default group's state whom it admits. Raises Removed."""
+
+        def data_node_url(node: NodeId) -> str:
+            is_known = node in self._directory.data_nodes or (node == self._node.id and self.config.is_data_node)
+            return (is_known and self._directory.address_of(node)) or ""
+
+        network.data_node_url = data_node_url
+        if self.config.peer_tls_upgrade and self._follower is None:
             self.lifecycle.has_only_tls = network.has_only_tls
-        network.has_data = lambda: self.host.links.directory.probation is None
+        network.has_data = lambda: self._directory.probation is None
         network.has_registered_disk = partial(has_registered_disk, self.host, self.group)
         network.was_removed = partial(was_removed, self.host, self.group)
-        if network.was_removed(identity.member):
+        if network.was_removed(self._node.id):
             raise self._removed()
-        self._make_services(network)
 
     def _open_disks(self) -> Disk:
         """Open the data directory, and the separate directory of the log if there is one."""
@@ -273,7 +316,7 @@ class Server:
             self._metrics.observe_sync,
             memtable=min(MEMTABLE_BYTES, disk_space.volume_bytes(self.config.data_dir) // MEMTABLES_PER_VOLUME),
             max_open_files=files,
-            cache_size=block_cache_bytes(),
+            cache_size=block_cache_bytes() // self.config.processes,
             threads=background_threads(),
         )
         try:
@@ -293,7 +336,7 @@ class Server:
 
     def _can_refill(self) -> bool:
         """True if the other members are a quorum, so that this one can get a lost table from them."""
-        return len(self._addresses) >= 3
+        return len(self._addresses) >= 3 or self.config.is_data_node
 
     def _make_host(self, identity: Identity, disk: Disk, store: Store, network: Network, signer: Signer | None) -> Host:
         host = Host(
@@ -347,10 +390,24 @@ class Server:
         self._monitor = Monitor(self.member, network, events, traffic.lateness, lambda: watch.watchers.count)
         router = router_of(self.member, watch)
         router.on_error = self.member.internal_errors.report
+        if self._follower is not None:
+            router = self._forwarding(router, self._follower)
         make_http1 = partial(self._make_http1, router, watch, traffic, Activity(self.member, config.extensive_metrics))
         most = min(config.max_connections, connections_allowed(self._open_files))
         self.listener = Listener(self.loop, scheduler, self.member, router, make_http1, traffic, most)
         self.listener.large_requests.scale = self._scale
+        self._network.serve_client = self.listener.serve_forwarded
+
+    def _forwarding(self, router: Router, follower: CatalogFollower) -> Router:
+        """The router of a data node. A member's processes forward to that member, so that its port has one status."""
+        from ostraka.server.data_nodes.forwarding import Forwarder
+
+        def target() -> NodeId:
+            return self._node.machine if self._node.machine in self.group.meta.members.everyone() else follower.source
+
+        forwarder = Forwarder(self.member, self._network, target)
+        self._closers.append(forwarder.close)
+        return forwarder.router(router, defragments=bool(self.config.join))
 
     def _make_regular_backups(self) -> RegularBackups | None:
         if self.config.backups.directory is None:
@@ -365,6 +422,7 @@ class Server:
         """Load the HTTP/1.1 server with its pages. The listener calls this in a thread: see `Listener.load_http1`."""
         from ostraka.server.connections.browsers import BrowserRules
         from ostraka.server.connections.http import Http1Server, HttpPages
+        from ostraka.server.data_nodes.process_metrics import metrics_of
         from ostraka.server.process.metrics import metrics_registry
 
         config, member = self.config, self.member
@@ -372,10 +430,11 @@ class Server:
         registry = metrics_registry(member, watch, traffic, activity)
         own_urls = (*config.advertise_client_urls, *config.grpc_and_http_urls)
         browsers = BrowserRules(config.cors, config.host_whitelist, own_urls)
-        return Http1Server(
-            HttpPages(member, self.listener.probes, registry, router, config.has_gateway, browsers, dashboard),
-            self.loop,
+        metrics = partial(metrics_of, member, self._network, config)
+        pages = HttpPages(
+            member, self.listener.probes, registry, router, config.has_gateway, browsers, dashboard, metrics
         )
+        return Http1Server(pages, self.loop)
 
     def _configure_logins(self) -> None:
         """Configure tokens and password checks as the flags say. Raises ConfigurationError."""
@@ -417,11 +476,15 @@ class Server:
             if address not in sockets:
                 sockets[address] = self._bind(flag, url)
             kind.add(sockets[address])
+            if port:
+                self._descriptors[url] = sockets[address].fileno()
         return list(sockets.values())
 
     def _bind(self, flag: str, url: str) -> socket.socket:
         try:
-            sock = bind(*endpoint(url))
+            shared = self.config.shared_sockets.get(url)
+            sock = bind(*endpoint(url)) if shared is None else socket.socket(fileno=shared)
+            sock.setblocking(False)
         except OSError as error:
             in_use = error.errno == errno.EADDRINUSE
             reason = "address already in use by another process" if in_use else error.strerror or error
@@ -440,9 +503,13 @@ class Server:
             case _:
                 self.stop(f"the disk failed: {failure}")
 
+    @property
+    def kind(self) -> str:
+        return "data node" if self.config.is_data_node else "member"
+
     def _removed(self) -> Removed:
         """The error for a removed member, whose data directory is marked as such."""
-        reason = f"member {self.host.identity.member:x} ({self.config.name}) was removed from the cluster"
+        reason = f"{self.kind} {self.host.identity.member:x} ({self.config.name}) was removed from the cluster"
         bootstrap.record_removal(self.config, reason)
         return Removed(
             f"{reason}: it takes no further part, and its data directory, {self.config.data_dir}, can be deleted"
@@ -467,13 +534,17 @@ class Server:
 
     async def run(self) -> str:
         """Serve until `stop` is called. Returns the reason; "" for an orderly stop."""
-        self.host.start(self.lifecycle.directory)
+        self.host.start(self._directory)
         self._monitor.start(self.config.name)
         LeaseExpiry(self.host, self.group, self.config.settings.election_timeout).start()
         AutoCompaction(self.member, self.config.retention).start()
         self.corruption_check.start()
         reserves = disk_space.Reserves(self.config.directories, self.disk.run_later)
         disk_space.DiskSpaceMonitor(self.member, self._free_bytes, reserves, self._scale).start()
+        if self._follower is not None:
+            NodeRegistration(self.host, self.group, self._node).start(self._serve_clients)
+        while self.config.process > 1 and not self.group.leader and not self.outcome.done():
+            await asyncio.sleep(VOTE_CHECK_INTERVAL)  # Meanwhile the other processes take all clients.
         await self.listener.start(
             self._client_sockets,
             self._metrics_sockets,
@@ -483,15 +554,16 @@ class Server:
             self._plain_sockets,
             self._only,
         )
-        self.lifecycle.start()
+        if self._follower is None:
+            self.lifecycle.start()
+        if self._processes is not None:
+            self._processes.start()
         self.systemd.start_watchdog()
         self.loop.call_later(UNREADY_LOG_INTERVAL, self._log_why_unready)
         reason = await self.outcome
         self._monitor.report_stop(reason)
-        if reason:
-            await self.listener.stop()
-        else:
-            await self._leave_in_order()
+        others = [] if self._processes is None else [self._processes.stop()]
+        await asyncio.gather(*others, self.listener.stop() if reason else self._leave_in_order())
         return reason
 
     async def _leave_in_order(self) -> None:
@@ -536,6 +608,7 @@ class Server:
         if refused is not None:
             self.stop(f"the cluster refuses this member: {refused.message}")
         else:
+            NodeRegistration(self.host, self.group, self._node).start()
             self._await_vote()
 
     def _await_vote(self) -> None:
@@ -559,7 +632,7 @@ class Server:
             self._regular_backups.start()
         member, name = self.host.identity.member, self.config.name
         for url in self.config.listen_client_urls:
-            ready_log.info("ready to serve client requests on %s (member %x, %s)", url, member, name)
+            ready_log.info("ready to serve client requests on %s (%s %x, %s)", url, self.kind, member, name)
         for keyspace, urls in self.config.listen_keyspace_urls.items():
             ready_log.info("the keyspace %s is served on %s", keyspace, ", ".join(urls))
         self.systemd.send("READY=1")
@@ -630,7 +703,9 @@ def tune_garbage_collector() -> None:
     gc.enable()  # `ostraka serve` disables it while it starts.
 
 
-def serve(config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None = None) -> int:
+def serve(
+    config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None = None, join: Join | None = None
+) -> int:
     """Run a member until it stops. Returns the exit code: 0 for an orderly stop or a removal, 1 otherwise."""
     if not __debug__:
         sys.stderr.write("ostraka serve: python -O removes checks that keep data safe: run it without -O\n")
@@ -639,8 +714,8 @@ def serve(config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDas
         log.warning("%s", warning)
     sys.setswitchinterval(SWITCH_INTERVAL)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        code = runner.run(_serve(config, make_dashboard))
-    if code == RESTART_AFTER_FULL_DISK:
+        code = runner.run(_serve(config, make_dashboard, join))
+    if code == RESTART_AFTER_FULL_DISK and config.process == 1:  # The first process restarts the others.
         time.sleep(RESTART_DELAY)
         for directory in config.directories:
             disk_space.wait_for_space(directory, SystemdNotifier().sleep)
@@ -648,9 +723,9 @@ def serve(config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDas
     return code
 
 
-async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> int:
+async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None) -> int:
     loop = asyncio.get_running_loop()
-    finding = loop.create_task(_find_cluster(config))
+    finding = loop.create_task(_find_cluster(config, join))
     for number in (signal.SIGTERM, signal.SIGINT):  # The first process of a container ignores signals without handlers.
         loop.add_signal_handler(number, _cancel_or_repeat, finding, number)
     try:
@@ -667,7 +742,8 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None) -> 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, server.stop)
     log.info(
-        "member %x of cluster %x: %s, %s build, data in %s",
+        "%s %x of cluster %x: %s, %s build, data in %s",
+        server.kind,
         server.member.id,
         server.member.cluster_id,
         "joining" if joined else f"{len(server.group.status().members.everyone())} members",
@@ -697,8 +773,10 @@ def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
         signal.raise_signal(number)
 
 
-async def _find_cluster(config: ServerConfig) -> bootstrap.JoinInfo | None:
+async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.JoinInfo | None:
     """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
+    if join is not None:
+        return await join() if bootstrap.is_new(config) else None
     if config.discovers and bootstrap.is_new(config):
         from ostraka.server.process.discovery import discover  # Only the first start needs it.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.server.data_nodes.joining import Joining
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
@@ -44,7 +45,7 @@ def router_of(member: Member, watch: Watch | None = None) -> Router:
     keys = (KV(member, reservations), Transactions(member, reservations))
     data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member), Mirror(member))
     waiting = (KeyspaceWatches(watch), Signed(member, watch, reservations), Election(member, queue), Lock(queue))
-    cluster = (Cluster(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
+    cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
     for service in (*data, *waiting, *cluster, Health(member), Monitoring(member), Reflection()):
         service.register(methods)
     return methods.router

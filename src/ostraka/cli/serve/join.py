@@ -1,0 +1,107 @@
+"""`ostraka serve --join`: the defaults of a data node's flags, and its request to join the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka.api import etcd
+from ostraka.cli.serve.settings import Setting
+from ostraka.client import AsyncClient
+from ostraka.client.connections.outcomes import is_temporary
+from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, TlsError, Unauthenticated, Unavailable
+from ostraka.server.connections.sockets import ALL_ADDRESSES
+from ostraka.server.data_nodes.joining import JOIN, new_node, require_free_ports
+from ostraka.server.process import bootstrap
+from ostraka.server.process.config import ServerConfig, parse_urls
+from ostraka.server.process.server import hello_of
+from ostraka.transport.urls import endpoint, listen_url
+
+PEER_PORT: Final = 2380
+_ONLY_FOR_MEMBERS: Final = ("initial-cluster", "initial-cluster-state", "backup-dir")
+_ADVERTISED: Final = "initial-advertise-peer-urls"
+
+log = logging.getLogger("ostraka.server")
+
+
+def with_defaults(settings: Mapping[str, Setting]) -> dict[str, Setting]:
+    """The settings with a data node's default peer URLs, name and directory. Raises ConfigurationError."""
+    given = {name: setting for name, setting in settings.items() if setting.text}
+    for name in _ONLY_FOR_MEMBERS:
+        if name in given:
+            raise ConfigurationError(f"{given[name].source} is for members, and --join starts a data node: omit one")
+    scheme = "https" if given.keys() & {"peer-cert-file", "peer-auto-tls"} else "http"
+    peers = given.get(_ADVERTISED) or given.get("listen-peer-urls") or Setting(f"{scheme}://0.0.0.0:{PEER_PORT}", "")
+    url = parse_urls(peers.source, peers.text)[0]
+    host, port = endpoint(url)
+    if host in ALL_ADDRESSES:
+        host = _own_address(parse_urls(given["join"].source, given["join"].text)[0])
+        url = f"{url.partition(':')[0]}://{f'[{host}]' if ':' in host else host}:{port}"
+    name = f"{host}:{port}"
+    defaults = {_ADVERTISED: url, "listen-peer-urls": listen_url(url), "name": name}
+    defaults |= {} if "name" in given else {"data-dir": f"node-{port}.ostraka"}
+    return {**settings, **{flag: Setting(text, f"--{flag}") for flag, text in defaults.items() if flag not in given}}
+
+
+def _own_address(url: str) -> str:
+    """The address from which this machine reaches a URL. Nothing is sent."""
+    try:
+        family, kind, _, _, address = min(socket.getaddrinfo(*endpoint(url), type=socket.SOCK_DGRAM))
+        with socket.socket(family, kind) as probe:
+            probe.connect(address)
+            return str(probe.getsockname()[0])
+    except (OSError, UnicodeError) as error:
+        raise ConfigurationError(f"--join: no route to {url}: {error}; correct it, or give --{_ADVERTISED}") from None
+
+
+async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstrap.JoinInfo:
+    """Add this node to the cluster, once it is certain that it can take part. Raises OstrakaError, OSError."""
+    require_free_ports("--listen-client-urls", config.listen_client_urls)
+    require_free_ports("--listen-peer-urls", config.listen_peer_urls)
+    text = {name: setting.text for name, setting in settings.items() if setting.text}
+    user, _, password = text.get("join-user", "").partition(":")
+    ca_cert, cert, key = (text.get(f"join-{name}") for name in ("cacert", "cert", "key"))
+    try:
+        client = AsyncClient(config.join, ca_cert=ca_cert, cert=cert, cert_key=key, user=user, password=password)
+    except ValueError as error:
+        raise ConfigurationError(f"--join: {error}") from None
+    loop = asyncio.get_running_loop()
+    deadline, logged = loop.time() + bootstrap.JOIN_TIMEOUT, ""
+    async with client:
+        while True:
+            try:
+                return await _attempt(client, config)
+            except OstrakaError as error:
+                problem = f"--join: {error}{_advice(error)}"
+                if not is_temporary(error) or isinstance(error, TlsError) or loop.time() > deadline:
+                    raise ConfigurationError(problem) from error
+            if problem != logged:
+                log.warning("%s; trying again", logged := problem)
+            await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
+
+
+async def _attempt(client: AsyncClient, config: ServerConfig) -> bootstrap.JoinInfo:
+    node = new_node(config)
+    fields = {name: getattr(node, name) for name in ("name", "zone", "peer_urls", "client_urls", "disk", "version")}
+    urls = (await client.call(JOIN, etcd.JoinRequest(**fields, dry_run=True))).member_urls
+    credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
+    inquiry = bootstrap.Inquiry(replace(config, initial_cluster={"": tuple(urls)}), hello_of(config), credentials)
+    if (joined := await inquiry.ask()) is None:  # This tests the peer certificates and the engine.
+        raise Unavailable("no member accepts this node on its peer port, for the reasons above")
+    await client.call(JOIN, etcd.JoinRequest(**fields))
+    return replace(joined, node=node)
+
+
+def _advice(error: OstrakaError) -> str:
+    if isinstance(error, Unauthenticated | PermissionDenied):
+        return "; give a user with the role root, by --join-user NAME:PASSWORD or by --join-cert"
+    if isinstance(error, TlsError):
+        return "; for joining, these flags are --join-cacert, --join-cert and --join-key"
+    if "unknown service" in str(error):
+        return "; this server knows no data nodes: first upgrade all members"
+    return "; --join needs the client URL of a running node" if is_temporary(error) else ""

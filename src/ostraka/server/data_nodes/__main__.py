@@ -1,0 +1,40 @@
+"""The program of a further process of `ostraka serve --processes`: see `processes`."""
+
+from __future__ import annotations
+
+import gc
+import os
+import pickle
+import sys
+import threading
+
+from ostraka import __version__
+from ostraka.server.process import logs, server
+from ostraka.server.process.bootstrap import JoinInfo
+
+
+def main() -> int:
+    """Run the data node that the first process describes on the standard input."""
+    if sys.argv[1:2] != [__version__]:
+        sys.stderr.write(f"Ostraka {__version__} was installed while the server ran: restart the server\n")
+        return 1
+    gc.disable()
+    config, joined, make_dashboard = pickle.load(sys.stdin.buffer)
+    threading.Thread(target=_end_with_first_process, daemon=True).start()
+    os.environ.pop("NOTIFY_SOCKET", None)  # Only the first process reports to systemd.
+    logs.start(config.log_level, config.log_format, config.log_outputs)
+
+    async def join() -> JoinInfo:
+        assert isinstance(joined, JoinInfo), "the first process has seen that the directory is new"
+        return joined
+
+    return server.serve(config, (), make_dashboard, join)
+
+
+def _end_with_first_process() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(1)  # A crash is safe. An orderly stop would keep the ports from the next server.
+
+
+if __name__ == "__main__":
+    sys.exit(main())

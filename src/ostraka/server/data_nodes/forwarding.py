@@ -1,0 +1,240 @@
+"""Forwarding: a data node passes the calls for the default keyspace and for the cluster to a member.
+
+Each client connection gets its own connection to the member's peer port, which names the client's address and the user
+of its certificate. The member serves it like any other client, so it checks permissions and applies its limits itself.
+A call is never repeated here: only the client knows if that is safe.
+
+Evidence: tests/server/test_data_nodes.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ostraka.api.services import METHODS
+from ostraka.model.consistency import CONSISTENCY, Consistency
+from ostraka.model.ids import SECOND, Duration, NodeId
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.options import SHARDED_METHODS, keyspace_named_by
+from ostraka.translation.refusals import CONNECTION_LOST, NO_LEADER, SERVER_STOPPED, TIMED_OUT
+from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
+from ostraka.transport.tcp import TcpNetwork
+
+CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two checks of a connection to a member.
+SILENT_TIMEOUTS = 5  # Election timeouts after which a member that answers no ping counts as lost.
+IDLE_TIMEOUT: Final[Duration] = 10 * SECOND  # A connection without calls is closed after this time.
+
+_LOCAL: Final = frozenset(f"/ostraka.v1.Buckets/{name}" for name in ("Get", "Change", "Scan"))
+_LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
+_DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
+_METADATA: Final = ("token", "authorization", "hasleader", "ostraka-")  # Beginnings of the keys that members read.
+
+
+class Forwarder:
+    """The forwarded calls of one data node."""
+
+    def __init__(self, member: Member, network: TcpNetwork, target: Callable[[], NodeId]) -> None:
+        """`target` returns the node that gets new calls."""
+        self._member: Final = member
+        self._network: Final = network
+        self._target: Final = target
+        self._upstreams: Final[dict[tuple[object, str, NodeId], _Upstream]] = {}
+        member.on_stop.append(self._end_streams)
+
+    def router(self, local: Router, defragments: bool) -> Router:
+        """The router for clients. `local` has this node's own handlers. `defragments`: it serves that method, too."""
+        router = Router()
+        router.fields, router.on_error = local.fields, local.on_error
+        for path, route in local.routes.items():
+            is_local = path.startswith("/grpc.") or path in _LOCAL or (defragments and path == _DEFRAGMENT)
+            if route.unary is not None:
+                router.unary(path, route.unary if is_local else partial(self._unary, route.unary))
+            elif route.stream is not None:
+                router.stream(path, route.stream if is_local else partial(self._stream, route.stream))
+        return router
+
+    def close(self) -> None:
+        for upstream in list(self._upstreams.values()):
+            upstream.close("this node stops")
+
+    def _end_streams(self) -> None:
+        for relay in [each for upstream in self._upstreams.values() for each in upstream.relays]:
+            if METHODS[relay.rpc.call.path].server_streaming:
+                relay.rpc.refuse(SERVER_STOPPED)
+                relay.outgoing.cancel()
+
+    def _unary(self, serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
+        if _needs_no_member(call):
+            serve(call, message)
+        else:
+            relay = self._relay(call)
+            relay.outgoing.send(message)
+            relay.outgoing.half_close()
+            call.on_cancel = relay.on_cancel
+
+    def _stream(self, serve: StreamHandler, call: ServerCall) -> Receiver:
+        return serve(call) if _needs_no_member(call) else self._relay(call)
+
+    def _relay(self, call: ServerCall) -> _Relay:
+        key = call.connection, call.client_address, self._target()  # The JSON gateway reuses its connections.
+        if key not in self._upstreams:
+            self._upstreams[key] = _Upstream(
+                self._member, self._network, key[2], call, lambda: self._upstreams.pop(key)
+            )
+        return _Relay(Rpc(self._member, self._member.tally(call.path), call, 0), self._upstreams[key])
+
+
+def _needs_no_member(call: ServerCall) -> bool:
+    if call.head.path == _LIST_KEYSPACES:  # The Python client asks this before its first call on a keyspace.
+        return call.metadata.get(CONSISTENCY) == Consistency.EVENTUAL
+    return call.head.path in SHARDED_METHODS and keyspace_named_by(call) is not None
+
+
+class _Upstream(asyncio.Protocol):
+    """The connection to a member for one client."""
+
+    def __init__(
+        self, member: Member, network: TcpNetwork, target: NodeId, first: ServerCall, on_closed: Callable[[], object]
+    ) -> None:
+        self._member: Final = member
+        self._clock: Final = member.host.clock
+        self._client: Final = first.connection
+        self._on_closed: Callable[[], object] | None = on_closed
+        self._heard = self._clock.now()  # When the member has last sent something, or the first open call began.
+        self.target: Final = target
+        self.relays: Final[dict[_Relay, None]] = {}
+        self.transport: asyncio.Transport | None = None  # None: no byte of a call has left this node.
+        self.connection: Final = ClientConnection("member", self._write_later, self._heard)
+        self._opening: Final = network.loop.create_task(self._open(network, first.client_name, first.client_address))
+        self._timer = self._clock.call_at(self._heard + CHECK_INTERVAL, self._check)
+
+    async def _open(self, network: TcpNetwork, user: str, address: str) -> None:
+        try:
+            self.transport = await network.open_for_client(self.target, user, address, self)
+        except OSError as error:
+            self.close(str(error))
+        else:
+            self._write()
+
+    def add(self, relay: _Relay) -> None:
+        if not self.relays:
+            self._heard = self._clock.now()
+        self.relays[relay] = None
+
+    def _check(self) -> None:
+        now = self._clock.now()
+        silence = 2 * CHECK_INTERVAL + SILENT_TIMEOUTS * self._member.group.engine.settings.election_timeout
+        if self._client.closed or now - self._heard > (silence if self.relays else IDLE_TIMEOUT):
+            self.close("it does not answer")
+            return
+        self._timer = self._clock.call_at(now + CHECK_INTERVAL, self._check)
+        self.connection.expire(now)
+        if self.relays and now - self._heard > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
+            self.connection.ping(lambda: None)
+
+    def _write_later(self) -> None:
+        self._member.call_last(self._write)
+
+    def _write(self) -> None:
+        if self.transport is not None and not self.transport.is_closing():
+            self.transport.write(self.connection.take())
+
+    def data_received(self, data: bytes) -> None:
+        self._heard = self._clock.now()
+        self.connection.feed(data, self._heard)
+        if self.connection.closed:
+            self.close(self.connection.reason)
+
+    def pause_writing(self) -> None:
+        self.connection.pause_writing()
+
+    def resume_writing(self) -> None:
+        self.connection.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.close("the connection was lost")
+
+    def close(self, reason: str) -> None:
+        """End all calls, and forget this connection."""
+        on_closed, self._on_closed = self._on_closed, None
+        if on_closed is not None:
+            on_closed()
+            self._timer.cancel()
+            self._opening.cancel()
+            self.connection.lost(reason)
+            if self.transport is not None:
+                self.transport.abort()
+
+
+class _Relay:
+    """A forwarded call. It passes the client's messages to the member. Implements `Receiver`."""
+
+    def __init__(self, rpc: Rpc, upstream: _Upstream) -> None:
+        call = rpc.call
+        self.rpc: Final = rpc
+        self.upstream: Final = upstream
+        upstream.add(self)
+        metadata = [pair for pair in call.metadata.items() if pair[0].startswith(_METADATA)]
+        now = rpc.member.host.clock.now()
+        self.outgoing: ClientCall = upstream.connection.stream(call.path, _Replies(self), now, call.deadline, metadata)
+
+    def on_message(self, message: bytes) -> None:
+        self.outgoing.send(message)
+        if self.outgoing.outbox is not None:
+            self.rpc.call.pause()
+        elif self.outgoing.unsent > self.rpc.member.max_message_bytes:  # The member has too many calls to begin it.
+            self.outgoing.cancel()
+
+    def on_half_close(self) -> None:
+        self.outgoing.half_close()
+
+    def on_cancel(self) -> None:
+        self.rpc.tally.handled[Status.CANCELLED] += 1
+        self.outgoing.cancel()
+
+    def on_drained(self) -> None:
+        self.outgoing.resume()
+
+
+class _Replies:
+    """Passes the member's messages and its status to the client. Implements `Caller`."""
+
+    def __init__(self, relay: _Relay) -> None:
+        self._relay = relay
+
+    def on_message(self, message: bytes) -> None:
+        relay = self._relay
+        call, unread = relay.rpc.call, relay.rpc.member.unread
+        if not unread.has_room(call, len(message)):
+            relay.rpc.refuse(TIMED_OUT, f"it was executed, but there is no room for a reply of {len(message)} bytes")
+            relay.outgoing.cancel()
+            return
+        call.send(message)
+        if call.unsent:
+            unread.total += len(message)
+            call.on_drained = relay.on_drained
+            relay.outgoing.pause()
+
+    def on_drained(self) -> None:
+        self._relay.rpc.call.resume()
+
+    def on_end(self, outcome: Outcome) -> None:
+        rpc, upstream = self._relay.rpc, self._relay.upstream
+        del upstream.relays[self._relay], self._relay  # The second one breaks a cycle of references.
+        if rpc.call.over:
+            return
+        if outcome.answered or outcome.status == Status.DEADLINE_EXCEEDED:
+            rpc.tally.handled[outcome.status] += 1
+            rpc.call.finish(outcome.status, outcome.message, list(outcome.trailers.items()))
+            return
+        problem = f"this data node forwards to node {upstream.target:x}: {outcome.message}"
+        if outcome.refused or upstream.transport is None:
+            rpc.refuse(NO_LEADER, f"nothing was done: {problem}")
+        else:
+            rpc.refuse(CONNECTION_LOST, problem)

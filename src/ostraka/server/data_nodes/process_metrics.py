@@ -1,0 +1,36 @@
+"""The metrics behind a shared port. Any process may accept the request, but a series must always come from the same."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from ostraka.database.commands import ListNodes, NodeState
+from ostraka.server.process.config import ServerConfig
+from ostraka.server.rpc.member import Member
+from ostraka.transport.tcp import TcpNetwork
+
+TIMEOUT: Final = 10.0  # Seconds.
+
+
+async def metrics_of(member: Member, network: TcpNetwork, config: ServerConfig, process: str) -> bytes | None:
+    """The metrics of the process with this number; None if that is this one. Raises OSError."""
+    if process == str(config.process):
+        return None
+    nodes = {each.id: each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED}
+    machine = nodes[member.id].machine if member.id in nodes else 0
+    siblings = [each for each in nodes.values() if each.machine == machine]
+    numbered = {"1" if each.id == machine else each.name.rpartition(".")[2]: each.id for each in siblings}
+    if process not in numbered:
+        raise OSError(f"there is no such process: give one of {', '.join(sorted(numbered))}")
+    member.host.links.need(numbered[process])
+    reader = asyncio.StreamReader()
+    transport = await network.open_for_client(numbered[process], "", "", asyncio.StreamReaderProtocol(reader))
+    try:
+        transport.write(b"GET /metrics?process=%b HTTP/1.0\r\n\r\n" % process.encode())
+        head, _, body = (await asyncio.wait_for(reader.read(), TIMEOUT)).partition(b"\r\n\r\n")
+    finally:
+        transport.abort()
+    if not head.startswith(b"HTTP/1.1 200"):
+        raise OSError(f"process {process} does not serve its metrics now")
+    return body

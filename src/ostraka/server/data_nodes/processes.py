@@ -1,0 +1,154 @@
+"""`--processes`: a server starts further data nodes on its machine, and shares its ports for clients with them.
+
+Process 2 of the node `a` is the node `a.2`, with its data in the folder `process-2`. The first process adds the others
+to the cluster itself, so they need no credentials. Each gets its configuration on its standard input, and ends at once
+when that closes. So none outlives the first one.
+
+Evidence: tests/process/test_data_nodes.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import pickle
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka import __version__
+from ostraka.database.commands import VERSION_12, AddNode, Failure, ListNodes, ReadStatus, decode_reply, encode
+from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
+from ostraka.model.requests import Request
+from ostraka.server.data_nodes.joining import new_node, require_free_ports
+from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, is_new
+from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, CorruptionChecks, ServerConfig
+from ostraka.server.rpc.member import Member
+from ostraka.transport.urls import endpoint
+from ostraka.transport.wire import RosterMember
+
+MIN_RESTART_DELAY: Final = 0.5  # Seconds. Doubled while a process ends again within `MAX_RESTART_DELAY`.
+MAX_RESTART_DELAY: Final = 30.0
+STOP_TIMEOUT: Final = 15.0  # Seconds between SIGTERM and SIGKILL.
+PORT_OFFSET: Final = 10  # By default, the second process has this much higher a peer port than the first.
+
+log = logging.getLogger("ostraka.server")
+
+
+def process_config(first: ServerConfig, number: int, sockets: Mapping[str, int]) -> ServerConfig:
+    """The configuration of a further process. `sockets`: the shared ones, by URL. Raises ConfigurationError."""
+
+    def moved(urls: tuple[str, ...]) -> tuple[str, ...]:
+        own = endpoint(urls[0])[1]
+        port = (first.process_peer_port or own + PORT_OFFSET) + number - 2
+        if not own or port > 65535:
+            raise ConfigurationError("--processes: give peer URLs with ports, and a --process-peer-port below 65000")
+        return tuple([f"{url.rpartition(':')[0]}:{port}" for url in urls if endpoint(url)[1] == own])
+
+    def shared(urls: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple([url for url in urls if url in sockets])
+
+    folder = f"process-{number}"
+    return replace(
+        first,
+        name=f"{first.name}.{number}",
+        process=number,
+        data_dir=first.data_dir / folder,
+        wal_dir=first.wal_dir and first.wal_dir / folder,
+        listen_peer_urls=moved(first.listen_peer_urls),
+        initial_advertise_peer_urls=moved(first.initial_advertise_peer_urls),
+        shared_sockets=sockets,
+        listen_client_urls=shared(first.listen_client_urls),
+        listen_client_http_urls=shared(first.listen_client_http_urls),
+        listen_keyspace_urls={name: shared(urls) for name, urls in first.listen_keyspace_urls.items()},
+        listen_metrics_urls=(),
+        backups=BackupSettings(),
+        corruption_checks=CorruptionChecks(),
+    )
+
+
+class Processes:
+    """Starts, restarts and stops the further processes of a server."""
+
+    def __init__(self, member: Member, config: ServerConfig, sockets: Mapping[str, int], dashboard: object) -> None:
+        """`dashboard`: the server's `MakeDashboard`. Raises ConfigurationError."""
+        self._member: Final = member
+        self._dashboard: Final = dashboard
+        self._tasks: list[asyncio.Task[None]] = []
+        self._configs: Final[list[ServerConfig]] = []
+        for number in range(2, MAX_PROCESSES + 1):
+            folder, is_wanted = config.data_dir / f"process-{number}", number <= config.processes
+            if (folder / REMOVED_FILE).exists():
+                log.warning("%s.%d was removed from the cluster: delete %s", config.name, number, folder)
+            elif is_wanted or folder.exists():  # Its groups could lose their majority if it were left out.
+                self._configs.append(each := process_config(config, number, sockets))
+                require_free_ports("--process-peer-port", each.listen_peer_urls)
+                if not is_wanted:
+                    log.warning("%s exceeds --processes, and runs until `ostraka node remove` ends it", each.name)
+
+    def start(self) -> None:
+        self._tasks = [asyncio.create_task(self._supervise(each)) for each in self._configs]
+
+    async def stop(self) -> None:
+        """Stop all processes in order, and wait for them."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _supervise(self, config: ServerConfig) -> None:
+        loop, delay = asyncio.get_running_loop(), MIN_RESTART_DELAY
+        while True:
+            began = loop.time()
+            try:
+                code = await self._run(config, await self._join(config) if is_new(config) else None)
+                problem = f"has ended with code {code}"
+            except (OstrakaError, OSError) as error:
+                problem = f"can't start: {error}"
+            if (config.data_dir / REMOVED_FILE).exists():
+                return
+            if loop.time() - began > MAX_RESTART_DELAY:
+                delay = MIN_RESTART_DELAY
+            log.warning("the process %s %s; the next start is in %g s", config.name, problem, delay)
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, MAX_RESTART_DELAY)
+
+    async def _join(self, config: ServerConfig) -> JoinInfo:
+        """Add the node of a new process to the cluster. Raises OstrakaError, OSError."""
+        member, group = self._member, self._member.group
+        deadline = member.host.clock.now() + member.request_timeout
+        while not member.ready or group.query(ReadStatus()).cluster_version < VERSION_12:
+            if member.host.clock.now() > deadline:
+                raise Unavailable(f"it needs command version {VERSION_12}, so all members must be upgraded and running")
+            await asyncio.sleep(MIN_RESTART_DELAY)
+        node = new_node(config, member.id)
+        answers: asyncio.Queue[bytes | OstrakaError] = asyncio.Queue()
+        group.propose(Request(encode(AddNode(node))), lambda reply, error: answers.put_nowait(error or reply or b""))
+        if isinstance(answer := await answers.get(), OstrakaError):
+            raise answer
+        if isinstance(done := decode_reply(answer), Failure):
+            raise Refused(done.message)
+        members = [each for each in group.query(ListNodes()) if each.is_member and each.peer_urls]
+        roster = tuple([RosterMember(each.id, each.name, each.peer_urls) for each in members])
+        return JoinInfo(member.cluster_id, roster, node=node)
+
+    async def _run(self, config: ServerConfig, joined: JoinInfo | None) -> int:
+        """Run a process until it ends. Returns its exit code."""
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name),
+            stdin=asyncio.subprocess.PIPE,
+            pass_fds=tuple({*config.shared_sockets.values()}),
+        )
+        assert process.stdin is not None, "it is a pipe"
+        try:
+            process.stdin.write(pickle.dumps((config, joined, self._dashboard)))
+            return await process.wait()
+        finally:
+            with suppress(ProcessLookupError, TimeoutError):
+                process.terminate()
+                await asyncio.wait_for(process.wait(), STOP_TIMEOUT)
+            with suppress(ProcessLookupError):
+                process.kill()
+            process.stdin.close()

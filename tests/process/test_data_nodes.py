@@ -1,0 +1,56 @@
+"""`ostraka serve --processes`: further data nodes behind one port."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from ostraka.client import Client
+from ostraka.harness.cluster import Cluster, free_ports
+from tests.process.conftest import FAST
+from tests.process.recorder import until
+
+
+def children(pid):
+    return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def has_ended(pid):
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
+    except OSError:
+        return True
+
+
+@pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="needs Linux")
+def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
+    flags = (*FAST, "--processes=2", f"--process-peer-port={free_ports(1)[0]}")
+    with Cluster(tmp_path, 1, flags=flags) as cluster:
+        cluster.start()
+        [node] = cluster.nodes
+
+        def second_process():
+            until(lambda: node.fetch("/metrics?process=2")[0] == 200, "the second process serves")
+            return children(node.pid)[0]
+
+        def is_forwarded():
+            with Client(node.endpoint) as client:
+                client.put("k", "v")
+                assert client.status().leads
+            assert "\netcd_server_is_leader 1" in node.fetch("/metrics")[1]
+            lines = node.fetch("/metrics?process=2")[1].splitlines()
+            return any("started_total" in each and '"Put"' in each and float(each.split()[-1]) for each in lines)
+
+        first = second_process()
+        until(is_forwarded, "the second process gets a client")
+        node.kill()
+        until(lambda: has_ended(first), "it ends with the first one")
+        cluster.launch(node, ["--processes=1"])
+        until(lambda: children(node.pid), "it runs until it is removed")
+        os.kill(children(node.pid)[0], signal.SIGKILL)
+        last = second_process()
+        node.signal(signal.SIGTERM)
+        assert node.process.wait() == 0 and has_ended(last), node.output()

@@ -1,0 +1,196 @@
+"""A member and data nodes in one event loop, with real sockets: joining, identities, and forwarded calls."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+
+from ostraka import errors
+from ostraka.api import etcd
+from ostraka.api.services import METHODS
+from ostraka.cli.serve.command import build, configure
+from ostraka.cli.serve.join import join
+from ostraka.cli.serve.settings import read_settings
+from ostraka.client import AsyncClient
+from ostraka.database import commands as c
+from ostraka.harness.cluster import free_ports
+from ostraka.model.requests import Request
+from ostraka.server.data_nodes import forwarding, joining
+from ostraka.server.process import bootstrap
+from ostraka.server.process.server import Server
+from ostraka.server.rpc import commands
+from tests.certificates import Authority
+
+from .test_listener import TEST_TIMEOUT, in_loop
+
+PUT = "/etcdserverpb.KV/Put"
+
+
+def flags(directory, name, *more, scheme="http"):
+    client, peer = (f"{scheme}://127.0.0.1:{port}" for port in free_ports(2))
+    urls = f"--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer}"
+    fast = "--heartbeat-interval=20 --election-timeout=200 --bcrypt-cost=4"
+    own = f"--name={name} {urls} --initial-advertise-peer-urls={peer} {fast}"
+    return [f"--data-dir={directory / name}", *own.split(), *more]
+
+
+async def prepare(arguments):
+    settings, _ = read_settings(arguments, {}, [])
+    config = build(settings, [])
+    return config, await join(config, settings) if config.join and bootstrap.is_new(config) else None
+
+
+@asynccontextmanager
+async def running(arguments):
+    server = Server(asyncio.get_running_loop(), *await prepare(arguments))
+    server.url = server.config.advertise_client_urls[0]
+    ended = asyncio.create_task(server.run())
+    try:
+        await asyncio.wait_for(server.serves_clients.wait(), TEST_TIMEOUT)
+        yield server
+    finally:
+        server.stop()
+        await ended
+        server.close()
+        await asyncio.sleep(0.01)  # Sockets close in a later turn.
+
+
+async def refusal(arguments):
+    with pytest.raises(errors.OstrakaError) as refused:
+        async with running(arguments):
+            pass
+    return str(refused.value)
+
+
+async def call(client, path, **fields):
+    return await client.call(path, METHODS[path].request(**fields))
+
+
+@in_loop
+async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path):
+    async with running(flags(tmp_path, "m", "--zone=west")) as member:
+        own = flags(tmp_path, "d", f"--join={member.url}", "--zone=east")
+        async with running(own) as node, AsyncClient(node.url) as client:
+            async with client.watch("k", start_revision=1) as watch, client.lock("lock"):
+                for _ in range(8):  # More than the window of a stream.
+                    await client.put("k", bytes(1 << 20))
+                assert [len((await anext(watch)).value) for _ in range(8)] == [1 << 20] * 8
+            with pytest.raises(errors.LeaseNotFound):
+                await call(client, PUT, key=b"k", lease=5)
+            assert node.group.query(c.Range(b"k")).count == 0
+            assert [each.name for each in await client.members()] == ["m"]
+            await call(client, "/ostraka.v1.Keyspaces/Create", name="orders", sharded=True, data_groups=1)
+            async with AsyncClient(node.url, keyspace="orders") as orders:
+                await orders.put("a", "1")
+                assert (await orders.get("a")).value == b"1"
+            assert {each.name: each.zone for each in node.group.query(c.ListNodes())} == {"m": "west", "d": "east"}
+    async with running(own) as node, AsyncClient(node.url, timeout=0.5) as client:
+        assert node.keyspaces.get("orders")
+        with pytest.raises(errors.NotExecuted):
+            await call(client, PUT, key=b"k")
+
+
+@in_loop
+async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monkeypatch):
+    monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
+    async with (
+        running(flags(tmp_path, "m")) as member,
+        running(flags(tmp_path, "d", f"--join={member.url}")) as node,
+        AsyncClient(node.url, timeout=TEST_TIMEOUT) as client,
+    ):
+        await call(client, PUT, key=b"k")
+        for protocol in member.listener.grpc:
+            protocol.transport.pause_reading()
+        monkeypatch.setattr(forwarding, "SILENT_TIMEOUTS", 1)
+        with pytest.raises(errors.OutcomeUnknown, match="does not answer"):
+            await call(client, PUT, key=b"k")
+        monkeypatch.undo()
+        assert (await call(client, PUT, key=b"k")).header.revision == 3
+        for protocol in list(member.listener.grpc):
+            protocol.abort()
+
+
+@in_loop
+async def test_an_identity_is_never_used_twice(tmp_path):
+    async with running(flags(tmp_path, "m")) as member:
+        own = flags(tmp_path, "d", f"--join={member.url}")
+        assert "can't listen" in await refusal([*own, f"--listen-client-urls={member.url}"])
+        _, interrupted = await prepare(own)
+        async with running(own) as node:
+            assert node.member.id == interrupted.node.id
+        assert "ostraka node remove" in await refusal([*own, f"--data-dir={tmp_path / 'blank'}"])
+        shutil.copytree(tmp_path / "d", tmp_path / "copy", ignore=shutil.ignore_patterns("reserve"))
+        assert "keeps its peer address" in await refusal(flags(tmp_path, "copy", own[-1], "--name=d"))
+        assert "give --join" in await refusal(own[:-1])
+        async with running(own) as node:
+            member.group.propose(Request(c.encode(c.SetNodeState(node.member.id, c.NodeState.REMOVED))), print)
+            assert "was removed" in await node.outcome
+        assert "let it join again" in await refusal(own)
+        async with running([*own, f"--data-dir={tmp_path / 'blank'}"]) as new:
+            assert new.member.id != node.member.id
+
+
+@in_loop
+async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(bootstrap, "JOIN_TIMEOUT", 0)
+    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url) as client:
+        own = flags(tmp_path, "d", f"--join={member.url}")
+        assert "no member accepts" in await refusal([*own, "--consensus=multipaxos"])
+        assert "the same --consensus" in caplog.text
+        with pytest.raises(errors.Refused, match="printable"):
+            await client.call(joining.JOIN, etcd.JoinRequest(name="a\x1b", disk=1))
+        monkeypatch.setattr(joining, "VERSION_12", c.COMMAND_VERSION + 1)
+        monkeypatch.setattr(commands, "MAX_VERSION_CHECKS", 0)
+        assert "first upgrade" in await refusal(own)
+        assert len(member.group.query(c.ListNodes())) == 1
+
+
+@in_loop
+async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
+    ca = Authority(tmp_path / "ca")
+    (cert, key), ann = ca.issue("root", ["127.0.0.1"]), ca.issue("ann")  # A node's own name must give no rights.
+    both = f"cert-file={cert}", f"key-file={key}", f"trusted-ca-file={ca.ca_file}", "client-cert-auth"
+    tls = [f"--{prefix}{flag}" for prefix in ("", "peer-") for flag in both]
+
+    def connect(server, files, **login):
+        return AsyncClient(server.url, ca_cert=ca.ca_file, cert=files[0], cert_key=files[1], **login)
+
+    async with running(flags(tmp_path, "m", *tls, scheme="https")) as member, connect(member, ann) as client:
+        await call(client, "/etcdserverpb.Auth/UserAdd", name="root", password="a:b")
+        await call(client, "/etcdserverpb.Auth/UserAdd", name="ann", password="c")
+        await call(client, "/etcdserverpb.Auth/UserGrantRole", user="root", role="root")
+        await call(client, "/etcdserverpb.Auth/AuthEnable")
+        own = flags(tmp_path, "d", *tls, f"--join={member.url}", f"--join-cacert={ca.ca_file}", scheme="https")
+        own += [f"--join-cert={ann[0]}", f"--join-key={ann[1]}"]
+        assert "--join-user" in await refusal(own)
+        async with running([*own, "--join-user=root:a:b"]) as node:
+            async with connect(node, ann) as denied:
+                with pytest.raises(errors.PermissionDenied):
+                    await denied.put("k", "v")
+            async with connect(node, (cert, key)) as one, connect(node, ann, user="root", password="a:b") as other:
+                await one.put("k", "v")
+                assert (await other.get("k")).value == b"v"
+
+
+def test_a_data_node_needs_only_the_url_of_the_cluster():
+    config, _ = configure(["--join=http://127.0.0.1:2379"], {})
+    assert config.listen_peer_urls == config.initial_advertise_peer_urls == ("http://127.0.0.1:2380",)
+    assert config.name == "127.0.0.1:2380"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        ("--join=127.0.0.1:2379", "give http://host:port"),
+        ("--join=http://127.0.0.1:1 --consensus=pbft", "a PBFT cluster has no data nodes"),
+        ("--join=http://127.0.0.1:1 --initial-cluster-state=existing", "is for members"),
+        ("--zone=a\x1b", "printable"),
+        ("--processes=65", "at most 64"),
+    ],
+)
+def test_wrong_flags_are_refused(arguments, reason):
+    with pytest.raises(errors.ConfigurationError, match=reason):
+        configure(arguments.split(), {})

@@ -33,7 +33,7 @@ def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
         [node] = cluster.nodes
 
         def second_process():
-            until(lambda: node.fetch("/metrics?process=2")[0] == 200, "the second process serves")
+            until(lambda: node.fetch("/metrics?process=2")[0] == 200, "the second process serves", cluster)
             return children(node.pid)[0]
 
         def is_forwarded():

@@ -19,6 +19,8 @@ from pathlib import Path
 from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, MemberProcess, PortTaken, free_ports
 from ostraka.model.ids import NodeId
 from ostraka.server.process.identity import member_id
+from ostraka.storage.identity import read_identity
+from ostraka.storage.read_only import ReadOnlyDisk
 from ostraka.transport import wire
 from ostraka.transport.tcp import FRAME_HEADER
 
@@ -64,6 +66,7 @@ class Proxied(Cluster):
         flags: Sequence[str] = (),
         command: Sequence[str] = SERVE,
         sleep: Callable[[float], None] = time.sleep,
+        zones: Sequence[str] = (),
     ) -> None:
         """Raises ClusterFailed, PortTaken: see `Cluster`."""
         self.passed_bytes = 0
@@ -78,7 +81,9 @@ class Proxied(Cluster):
         self._thread = threading.Thread(target=self._loop.run_forever, name="ostraka-proxies", daemon=True)
         self._thread.start()
         try:
-            super().__init__(directory, size, consensus=consensus, flags=flags, command=command, sleep=sleep)
+            super().__init__(
+                directory, size, consensus=consensus, flags=flags, command=command, sleep=sleep, zones=zones
+            )
         except BaseException:
             self._end_thread()
             raise
@@ -88,6 +93,20 @@ class Proxied(Cluster):
         self._ports = dict(zip([node.name for node in self.nodes], free_ports(len(self.nodes)), strict=True))
         self.ids = {member_id([node.peer_url], "loopback"): node.name for node in self.nodes}
         asyncio.run_coroutine_threadsafe(self._listen_for_all(), self._loop).result()
+
+    def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
+        if node.name not in self._ports:  # A new data node.
+            [self._ports[node.name]] = free_ports(1)
+            self._servers[node.name] = asyncio.run_coroutine_threadsafe(self._listen(node), self._loop).result()
+        super().launch(node, flags)
+
+    def _name_of(self, node_id: NodeId) -> str:
+        """The name of a node; "" if it is unknown. A data node draws its id when it joins."""
+        for node in () if node_id in self.ids else self.data_nodes:
+            identity = read_identity(ReadOnlyDisk(node.data)) if node.data.exists() else None
+            if identity is not None and identity.member == node_id:
+                return node.name
+        return self.ids.get(node_id, "")
 
     def cut(self, links: Iterable[Link]) -> None:
         """Cut these links: the proxies hold the bytes back, and the nodes are not notified."""
@@ -112,9 +131,9 @@ class Proxied(Cluster):
 
         Clients still reach every member. `mend` ends the partition, and so does the next one.
         """
-        rest = [node for node in self.nodes if all(node not in group for group in groups)]
+        rest = [node for node in self.all_nodes if all(node not in group for group in groups)]
         parts = [*groups, rest]
-        self.cut_only([(one, other) for part in parts for one in part for other in self.nodes if other not in part])
+        self.cut_only([(one, other) for part in parts for one in part for other in self.all_nodes if other not in part])
 
     def cut_only(self, links: Iterable[Link]) -> None:
         """Cut these links, and restore all others."""
@@ -171,7 +190,8 @@ class Proxied(Cluster):
             expected = (OSError, asyncio.IncompleteReadError, asyncio.CancelledError)  # The last one comes from `_end`.
             with contextlib.suppress(*expected), contextlib.closing(writer):
                 hello = await read_hello(reader)
-                sender = self.ids.get(wire.decode_hello(hello[wire.LENGTH_BYTES :]).member, "")
+                said = wire.decode_hello(hello[wire.LENGTH_BYTES :])
+                sender = self._name_of(said.member)
                 await self._until_open((sender, node.name))
                 inward, outward = await asyncio.open_connection(HOST, self._ports[node.name])
                 with contextlib.closing(outward):
@@ -179,9 +199,10 @@ class Proxied(Cluster):
                     answer = await read_hello(inward)
                     await self._until_open((node.name, sender))
                     writer.write(answer)
-                    confirmation = await read_hello(reader)
-                    await self._until_open((sender, node.name))
-                    outward.write(confirmation)
+                    if said.channel not in (wire.NEWCOMER, wire.FOR_CLIENT):
+                        confirmation = await read_hello(reader)
+                        await self._until_open((sender, node.name))
+                        outward.write(confirmation)
                     there = self._forward(reader, outward, (sender, node.name))
                     back = self._forward(inward, writer, (node.name, sender))
                     both = [asyncio.ensure_future(there), asyncio.ensure_future(back)]
@@ -197,12 +218,13 @@ class Proxied(Cluster):
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, link: tuple[str, str]) -> None:
         received = bytearray()  # The beginning of a frame.
+        is_recorded = {*link} <= {*self.ids.values()}  # Only the links between members are.
         with contextlib.suppress(OSError):
             while data := await reader.read(1 << 16):
                 delivered = None
-                received += data
+                received += data if is_recorded else b""
                 frames = take_frames(received)
-                if self.on_data is not None:
+                if self.on_data is not None and is_recorded:
                     delivered = self.on_data(*link, frames)
                 await self._until_open(link)
                 if link[0] in self._slow:

@@ -15,6 +15,7 @@ import pickle
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from subprocess import PIPE, Popen
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,6 +33,7 @@ from ostraka.transport.wire import RosterMember
 
 MIN_RESTART_DELAY: Final = 0.5  # Seconds. Doubled while a process ends again within `MAX_RESTART_DELAY`.
 MAX_RESTART_DELAY: Final = 30.0
+POLL_INTERVAL: Final = 0.2  # Seconds between two checks that a process runs.
 STOP_TIMEOUT: Final = 15.0  # Seconds between SIGTERM and SIGKILL.
 PORT_OFFSET: Final = 10  # By default, the second process has this much higher a peer port than the first.
 
@@ -91,6 +93,8 @@ class Processes:
 
     def start(self) -> None:
         self._tasks = [asyncio.create_task(self._supervise(each)) for each in self._configs]
+        for task in self._tasks:
+            task.add_done_callback(lambda ended: ended.cancelled() or ended.result())  # A fault stops the server.
 
     async def stop(self) -> None:
         """Stop all processes in order, and wait for them."""
@@ -136,19 +140,20 @@ class Processes:
 
     async def _run(self, config: ServerConfig, joined: JoinInfo | None) -> int:
         """Run a process until it ends. Returns its exit code."""
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name),
-            stdin=asyncio.subprocess.PIPE,
-            pass_fds=tuple({*config.shared_sockets.values()}),
-        )
-        assert process.stdin is not None, "it is a pipe"
-        try:
-            process.stdin.write(pickle.dumps((config, joined, self._dashboard)))
-            return await process.wait()
-        finally:
-            with suppress(ProcessLookupError, TimeoutError):
+        command = sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name
+        with Popen(command, bufsize=0, stdin=PIPE, pass_fds={*config.shared_sockets.values()}) as process:
+            assert process.stdin is not None, "it is a pipe"
+            try:
+                process.stdin.write(pickle.dumps((config, joined, self._dashboard)))
+                return await _ended(process)
+            finally:
                 process.terminate()
-                await asyncio.wait_for(process.wait(), STOP_TIMEOUT)
-            with suppress(ProcessLookupError):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(_ended(process), STOP_TIMEOUT)
                 process.kill()
-            process.stdin.close()
+
+
+async def _ended(process: Popen[bytes]) -> int:
+    while (code := process.poll()) is None:
+        await asyncio.sleep(POLL_INTERVAL)
+    return code

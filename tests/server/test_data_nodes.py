@@ -18,10 +18,11 @@ from ostraka.client import AsyncClient
 from ostraka.database import commands as c
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
-from ostraka.server.data_nodes import forwarding, joining
+from ostraka.server.data_nodes import forwarding
 from ostraka.server.process import bootstrap
 from ostraka.server.process.server import Server
 from ostraka.server.rpc import commands
+from ostraka.server.services.cluster import joining
 from tests.certificates import Authority
 
 from .test_listener import TEST_TIMEOUT, in_loop

@@ -20,7 +20,7 @@ from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, MemberProcess
 from ostraka.model.ids import NodeId
 from ostraka.server.process.identity import member_id
 from ostraka.storage.identity import read_identity
-from ostraka.storage.read_only import ReadOnlyDisk
+from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.transport import wire
 from ostraka.transport.tcp import FRAME_HEADER
 
@@ -103,7 +103,7 @@ class Proxied(Cluster):
     def _name_of(self, node_id: NodeId) -> str:
         """The name of a node; "" if it is unknown. A data node draws its id when it joins."""
         for node in () if node_id in self.ids else self.data_nodes:
-            identity = read_identity(ReadOnlyDisk(node.data)) if node.data.exists() else None
+            identity = read_identity(DirectoryFiles(node.data)) if node.data.exists() else None
             if identity is not None and identity.member == node_id:
                 return node.name
         return self.ids.get(node_id, "")

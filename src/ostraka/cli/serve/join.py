@@ -16,10 +16,11 @@ from ostraka.client import AsyncClient
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, TlsError, Unauthenticated, Unavailable
 from ostraka.server.connections.sockets import ALL_ADDRESSES
-from ostraka.server.data_nodes.joining import JOIN, new_node, require_free_ports
+from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig, parse_urls
 from ostraka.server.process.server import hello_of
+from ostraka.server.services.cluster.joining import JOIN
 from ostraka.transport.urls import endpoint, listen_url
 
 PEER_PORT: Final = 2380

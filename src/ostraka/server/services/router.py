@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.node.keyspaces.reservations import Reservations
-from ostraka.server.data_nodes.joining import Joining
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
@@ -13,6 +12,7 @@ from ostraka.server.rpc.router import Methods
 from ostraka.server.services.auth import Auth
 from ostraka.server.services.buckets import Buckets
 from ostraka.server.services.cluster.hashing import Hashing
+from ostraka.server.services.cluster.joining import Joining
 from ostraka.server.services.cluster.maintenance import Maintenance
 from ostraka.server.services.cluster.service import Cluster
 from ostraka.server.services.cluster.snapshot import Snapshots

@@ -61,7 +61,8 @@ class Node:
 class Cluster:
     """A running cluster in its own directory under `root`. At its end it is stopped, and its data are removed."""
 
-    def __init__(self, system: System, root: Path, size: int = NODES) -> None:
+    def __init__(self, system: System, root: Path, size: int = NODES, zones: Sequence[str] = ()) -> None:
+        self.zones = zones  # The nodes get them in turn.
         self.system = system
         self.size = size
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=root))
@@ -119,9 +120,22 @@ class Cluster:
                 command += ["--auto-tls", "--peer-auto-tls"]
             if keys is not None:
                 command += ["--node-key", str(keys / f"{name}.key"), "--cluster-keys", str(keys / CLUSTER_KEYS_FILE)]
-            log = self.directory / f"{name}.log"
-            self.nodes.append(Node(name, client, log, launch(command, log)))
+            self._launch(name, client, command)
         self._await_ready()
+
+    def add_data_nodes(self, count: int) -> None:
+        """Let data nodes join a cluster of Ostraka without TLS."""
+        for _ in range(count):
+            name = f"n{len(self.nodes) + 1}"
+            client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+            flags = node_flags(name, self.directory / name, client, peer, "")
+            self._launch(name, client, [*self.system.command, *flags, "--join", self.nodes[0].client_url])
+            self._await_ready()
+
+    def _launch(self, name: str, client: str, command: Sequence[str]) -> None:
+        zone = ("--zone", self.zones[len(self.nodes) % len(self.zones)]) if self.zones else ()
+        log = self.directory / f"{name}.log"
+        self.nodes.append(Node(name, client, log, launch([*command, *zone], log)))
 
     def _await_ready(self) -> None:
         give_up = time.monotonic() + READY_WITHIN
@@ -161,8 +175,10 @@ def node_flags(name: str, data: Path, client: str, peer: str, everyone: str) -> 
     yield from ("--name", name, "--data-dir", str(data))
     yield from ("--listen-client-urls", client, "--advertise-client-urls", client)
     yield from ("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer)
-    yield from ("--initial-cluster", everyone, "--initial-cluster-state", "new")
-    yield from ("--initial-cluster-token", "benchmark", "--log-level", "warn")
+    yield from ("--log-level", "warn")
+    if everyone:
+        yield from ("--initial-cluster", everyone, "--initial-cluster-state", "new")
+        yield from ("--initial-cluster-token", "benchmark")
 
 
 def environment() -> dict[str, str]:

@@ -85,6 +85,10 @@ def test_old_transactions_are_forgotten():
     explore(Registers, faults=FORGETFUL)
 
 
+def test_queries_go_to_other_nodes():
+    explore(ListAppend, faults=FORGETFUL._replace(remote=0.5, stalls=0.01))
+
+
 def test_batches_of_many_clients():
     counts = sum((run(Scattered, seed, crowd=30).counts for seed in range(SEEDS // 2)), Counter())
     assert counts["DecideBatch"] > 2 * SEEDS, counts

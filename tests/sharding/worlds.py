@@ -66,6 +66,7 @@ class Faults(NamedTuple):
     cleanups: int = 0  # Rounds of the clean-up, which are no fault.
     jumps: float = 0  # The time in log entries jumps before a round of the clean-up.
     moves: float = 0  # A range is split, merged or moved before a round of the clean-up, which carries out the moves.
+    remote: float = 0  # A query goes to another node, so it takes time, and may be refused.
 
 
 NO_FAULTS = Faults()
@@ -337,7 +338,7 @@ class World:
                 run.done(None, raised)
                 return
             result = error = None
-            if isinstance(step, Ask):
+            if isinstance(step, Ask) and not self._is_remote():
                 replica = run.node.replicas[step.group]
                 result = replica.machine.read(step.query, replica.table)
             elif isinstance(step, Start):
@@ -347,6 +348,14 @@ class World:
                 return
             else:
                 error = TimedOut("the time limit has passed")
+
+    def _is_remote(self) -> bool:
+        return bool(self.faults.remote) and self.dice.random() < self.faults.remote
+
+    def _answer_later(self, node: Node, step: Ask, resume: Callable[..., None]) -> None:
+        """Answer a query as another node does: the answer may be outdated when it arrives."""
+        replica = node.replicas[step.group]
+        self.soon(partial(resume, replica.machine.read(step.query, replica.table)))
 
     def _begin(self, run: Running, step: Any, resume: Callable[..., None]) -> None:
         """Begin a step that waits."""
@@ -358,8 +367,10 @@ class World:
             case Together():
                 run.has_children = True
                 self._run_together(run, step.works, resume)
-            case ReadIndex() | Applied() if self.dice.random() < self.faults.refused:
+            case ReadIndex() | Applied() | Ask() if self.dice.random() < self.faults.refused:
                 self.soon(partial(resume, None, NotExecuted("no leader has confirmed the read")))
+            case Ask():
+                self.soon(partial(self._answer_later, node, step, resume))
             case ReadIndex():
                 self._when_applied(node, step.group, len(self.logs[step.group]), partial(resume, None))
             case Applied():

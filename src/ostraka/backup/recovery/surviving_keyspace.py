@@ -2,21 +2,25 @@
 
 Each group continues from its most advanced table and log, like the default group. The ledger then tells which prepared
 transactions are committed. If the survivors lack a part of a transaction, the state is the one before it. So the state
-contains each transaction whole.
+contains each transaction whole, unless the survivors have no replica of some group.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from ostraka.backup.export import with_digest
 from ostraka.backup.export_keyspace import KeyspaceState
-from ostraka.backup.recovery.surviving_log import CONTINUE
-from ostraka.backup.recovery.survivors import Survivor
+from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
+from ostraka.backup.recovery.survivors import Recovered
+from ostraka.database.cluster.keyspaces import first_revision
 from ostraka.database.commands import Keyspace
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import Machine, Table
+from ostraka.model.placement import log_id
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis, pack
 from ostraka.node.keyspaces.sharded import machines
 from ostraka.sharding.commands import (
@@ -35,9 +39,12 @@ from ostraka.sharding.commands import (
 class SurvivingKeyspace:
     """A sharded keyspace at its last revision for which the survivors have everything."""
 
-    def __init__(self, survivors: Sequence[Survivor], keyspace: Keyspace, first_revision: Timestamp = 0) -> None:
+    def __init__(self, recovered: Recovered, keyspace: Keyspace) -> None:
         """Raises StorageError."""
-        self._make_machines: Final = machines(keyspace, first_revision)
+        self._recovered: Final = recovered
+        self._keyspace: Final = keyspace
+        self.lost_groups: Final[list[GroupId]] = []  # The groups of which no survivor has a replica.
+        self.has_all_commits = True
         self.name: Final = keyspace.name
         self._ledger: Final = keyspace.ledger
         self._tables: Final[dict[GroupId, Table]] = {}
@@ -46,23 +53,34 @@ class SurvivingKeyspace:
         self.has_gaps = False  # True if older entries of the logs are lost, or the outcome of a transaction.
         self.revision: Timestamp = 0
         for group in reversed(keyspace.groups):  # The ledger comes last: it names log entries of the others.
-            self._continue(survivors, keyspace, group)
-        for group in keyspace.data:
+            self._continue(group)
+        for group in self._machines:
             self._resolve(group)
 
     def backup(self) -> Iterator[bytes]:
         """A backup of the keyspace, in pieces, for `ostraka keyspace restore`."""
         return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, self.revision).buckets)
 
-    def _continue(self, survivors: Sequence[Survivor], keyspace: Keyspace, group: GroupId) -> None:
+    def _continue(self, group: GroupId) -> None:
+        survivors, placement = self._recovered.survivors, self._recovered.placements.groups.get(group)
         found = [each.state_of(group) for each in survivors]
         readable = [(applied, table) for table, applied in found if table is not None]
         known, table = max(readable, key=lambda each: each[0].index if each[0] else 0)
-        applied = known or genesis(Members(keyspace.voters))
-        runs = [run for each in survivors for run in each.runs_of(group)]
+        applied = known or genesis(Members(placement.founders if placement else self._keyspace.voters))
+        replicas = [(each, each.replica_of(group, placement)) for each in survivors]
+        runs = [run for each, replica in replicas for run in each.runs_of(log_id(group, replica.since))]
         log = CONTINUE[survivors[0].engine](applied, runs)
         self.has_gaps = self.has_gaps or bool(log.lost)
-        self._tables[group], self._machines[group] = table, self._make_machines[group](table)
+        if known is None and not log.entries and self._keyspace.number in self._recovered.placements.keyspaces:
+            self.lost_groups.append(group)
+        # A node that has given its replica away can't tell what the group has committed since.
+        intact = {
+            replica.id
+            for each, replica in replicas
+            if self._recovered.is_intact(each) and (placement is None or replica.node in placement.nodes)
+        }
+        self.has_all_commits &= have_all_commits(survivors[0].birth.consensus, log.members, intact)
+        self._tables[group], self._machines[group] = table, self._make_machine(group, table)
         self._last[group] = Entry(applied.index, applied.epoch, applied.stamp)
         if group == self._ledger:
             self.has_gaps = self.has_gaps or not self._advance()
@@ -72,10 +90,21 @@ class SurvivingKeyspace:
             if group == self._ledger:
                 self._advance()
 
+    def _make_machine(self, group: GroupId, table: Table) -> Machine:
+        keyspace, replication = self._keyspace, self._recovered.placements.keyspaces.get(self._keyspace.number)
+        first_groups = replication.first_groups if replication else len(keyspace.data)
+        with_group = replace(keyspace, data=(*keyspace.data, group))
+        return machines(with_group, first_revision(self._recovered.table, self.name), first_groups)[group](table)
+
     def _advance(self) -> bool:
         """Take the ledger's clock as the revision if the data groups have all that was committed until then."""
         snapshot: Snapshot = self._ask(self._ledger, ReadClock())
-        is_complete = all(self._last[group].index >= needed for group, needed in snapshot.needed.items())
+        for group in snapshot.needed:
+            if group not in self._last:  # The surviving members had not learned of this group yet.
+                self._continue(group)
+        is_complete = all(
+            self._last[group].index >= needed or group in self.lost_groups for group, needed in snapshot.needed.items()
+        )
         if is_complete or not self.revision:
             self.revision = snapshot.timestamp
         return is_complete

@@ -23,6 +23,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
+from ostraka.database.cluster import nodes
 from ostraka.database.cluster.alarms import Alarms
 from ostraka.database.commands import (
     Keyspace,
@@ -31,6 +32,7 @@ from ostraka.database.commands import (
     ListBuckets,
     ListKeyspaces,
     ListMembers,
+    ListPlacements,
     ReadStatus,
 )
 from ostraka.database.digest import TrackedTable
@@ -40,8 +42,16 @@ from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, ClusterTime, GroupId, Index, NodeId
 from ostraka.model.machine import Table
+from ostraka.model.placement import PlacedReplica, Placement, Placements
 from ostraka.model.requests import Members, SnapshotMeta, genesis
-from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, decode_meta, record_decoder, stored_descriptor
+from ostraka.node.snapshots.state_location import (
+    APPLIED,
+    DESCRIPTORS,
+    decode_meta,
+    record_decoder,
+    stored_descriptor,
+    stored_since,
+)
 from ostraka.storage.birth_record import Birth, read_birth
 from ostraka.storage.identity import Identity, read_identity
 from ostraka.storage.log.hard_state import Kept, read_hard_states
@@ -76,10 +86,23 @@ class Survivor(msgspec.Struct):
         """The name of the cluster's consensus engine."""
         return self.birth.consensus.partition(":")[0]
 
-    def runs_of(self, group: GroupId) -> list[list[Any]]:
-        """The undamaged records of a keyspace's group."""
+    @property
+    def is_data_node(self) -> bool:
+        """True if its default group is only a copy of the catalog."""
+        node = None if self.table is None else nodes.find(self.table, self.identity.member)
+        return node is not None and not node.is_member
+
+    def replica_of(self, group: GroupId, placement: Placement | None) -> PlacedReplica:
+        """The newest replica of a keyspace's group that this node may have. Its table and the catalog may both lag."""
+        own = self.identity.member
+        stored = 0 if self.store is None or self.table is None else stored_since(self.store.table(DESCRIPTORS), group)
+        placed = [each.since for each in placement.replicas if each.node == own] if placement else []
+        return PlacedReplica(own, max([stored, *placed]))
+
+    def runs_of(self, log: GroupId) -> list[list[Any]]:
+        """The undamaged records of a replica of a keyspace's group: see `placement.log_id`."""
         decode = record_decoder(ENGINES[self.engine].record)
-        return [[decode(payload) for owner, payload, _ in run if owner == group] for run in self.records]
+        return [[decode(payload) for owner, payload, _ in run if owner == log] for run in self.records]
 
     def state_of(self, group: GroupId) -> tuple[Table | None, SnapshotMeta | None]:
         """The table of a keyspace's group, if it is readable, and its log position; None: it is empty."""
@@ -188,11 +211,16 @@ class Recovered:
         """Raises ConfigurationError, WrongIdentity, StorageError."""
         self.survivors: Final = sorted(survivors, key=lambda each: each.identity.member)
         _require_one_cluster(self.survivors)
-        birth = self.survivors[0].birth
-        voters = next((each.birth.voters for each in self.survivors if each.birth.voters), ())
-        self.base, self.table = _most_advanced_table(self.survivors)
+        members = [each for each in self.survivors if not each.is_data_node]
+        if not members:
+            raise ConfigurationError(
+                "these are data nodes, which lack the default keyspace: add the --data-dir of a member"
+            )
+        birth = members[0].birth
+        voters = next((each.birth.voters for each in members if each.birth.voters), ())
+        self.base, self.table = _most_advanced_table(members)
         self.state: Final = self.base.applied or genesis(Members(voters))
-        runs = [run for each in self.survivors for run in each.runs]
+        runs = [run for each in members for run in each.runs]
         self.log: Final[Continuation] = CONTINUE[birth.consensus.partition(":")[0]](self.state, runs)
         if self.base.applied is None and self.log.lost[:1] and self.log.lost[0][0] == 1:
             raise Corruption(
@@ -207,11 +235,12 @@ class Recovered:
         self.known: Final[KnownMembers] = self.database.read(ListMembers(), self.table)
         self.revision: Final[int] = self.database.read(ReadStatus(), self.table).revision
         self.keyspaces: Final[tuple[Keyspace, ...]] = self.database.read(ListKeyspaces(), self.table)
+        self.placements: Final[Placements] = self.database.read(ListPlacements(), self.table)
         self.buckets: Final[KnownBuckets] = self.database.read(ListBuckets(), self.table)
-        undamaged = {each.identity.member for each in self.survivors if self._counts(each)}
+        undamaged = {each.identity.member for each in self.survivors if self.is_intact(each)}
         self.has_all_commits: Final = have_all_commits(birth.consensus, self.log.members, undamaged)
 
-    def _counts(self, survivor: Survivor) -> bool:
+    def is_intact(self, survivor: Survivor) -> bool:
         """True if this survivor still has all entries that it has acknowledged."""
         disks = {each.member.id: each.disk for each in self.known.registrations}
         own = survivor.identity
@@ -257,7 +286,7 @@ class Recovered:
         part = PartialCommits(commit)
         others = self.table.scan(b"\x01", None)  # Other keys that begin with a zero byte belong to the node.
         for key, value in chain(self.table.scan(*OBJECT_ROWS), others):
-            if key.startswith((b"m", b"n", b"zb", b"zk", b"zn", b"zr", b"zs", b"zt", b"zv")):
+            if key.startswith((b"m", b"n", b"zb", b"zk", b"zn", b"zp", b"zq", b"zr", b"zs", b"zt", b"zv")):
                 continue
             if key.startswith(b"l"):  # The owners can renew their leases only when the new cluster has started.
                 ttl = lease.decode(value).ttl

@@ -17,7 +17,7 @@ from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
-from ostraka.database.cluster.keyspaces import first_revision
+from ostraka.database.cluster import nodes
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
@@ -25,8 +25,8 @@ from ostraka.server.process.restore import continue_cluster
 from ostraka.text import printable
 
 DESCRIPTION: Final = """\
-Continue a cluster that has lost its majority. Give the data directories of all surviving members. The new cluster
-gets the most advanced state. The directories are not changed. The members must be stopped.
+Continue a cluster that has lost its majority. Give the data directories of all surviving nodes. The new cluster
+gets the most advanced state. The directories are not changed. The nodes must be stopped.
 
 Without --data-dir, only report the recoverable state, and the possible losses. With it, create the data directory of
 the first member of a new cluster. Start that member, and add the others with `ostraka member add`.
@@ -51,12 +51,19 @@ def recover(arguments: Sequence[str]) -> int:
             return NOT_DONE
         if options.save_keyspaces is not None:
             options.save_keyspaces.mkdir(parents=True, exist_ok=True)
-            _save_keyspaces(recovered, options.save_keyspaces)
+            are_whole = _save_keyspaces(recovered, options.save_keyspaces)
             _save_buckets(recovered, options.save_keyspaces)
+            if not are_whole and not options.without_keyspaces:
+                print(
+                    "\nostraka recover: no cluster was created, since groups of sharded keyspaces are missing: add the "
+                    "directories of their nodes, or --without-keyspaces to continue without them",
+                    file=sys.stderr,
+                )
+                return NOT_DONE
         if options.data_dir is None:
             print("\nNo cluster was created. To create the first member of a new one, add --data-dir NEW_DIRECTORY.")
             return DONE
-        config = _config(options, survivors[0], recovered)
+        config = _config(options, next(each for each in survivors if not each.is_data_node), recovered)
         may_lack = not recovered.has_all_commits
         mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
         bump = options.bump_revision
@@ -82,19 +89,31 @@ def recover(arguments: Sequence[str]) -> int:
     return DONE
 
 
-def _save_keyspaces(recovered: Recovered, directory: Path) -> None:
-    """Write a backup of each sharded keyspace, and print how to restore it. Raises StorageError, OSError."""
+def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
+    """Write a backup of each sharded keyspace, and print how to restore it. Raises StorageError, OSError.
+
+    Returns False if the survivors have no replica of some group.
+    """
+    are_whole, names = True, {node.id: node.name for node in nodes.known(recovered.table)}
     for each in recovered.keyspaces:
-        keyspace = SurvivingKeyspace(recovered.survivors, each, first_revision(recovered.table, each.name))
-        path = directory / f"{each.name}.db"
+        keyspace = SurvivingKeyspace(recovered, each)
+        for group in sorted(keyspace.lost_groups):
+            are_whole, placement = False, recovered.placements.groups.get(group)
+            owners = ", ".join(names.get(node) or f"{node:x}" for node in placement.nodes) if placement else "others"
+            print(f"\nTHE KEYS OF GROUP {group} OF {each.name} ARE MISSING: its replicas were on {printable(owners)}.")
+        if each.ledger in keyspace.lost_groups:
+            print(f"\nThe keyspace {each.name} is not saved, since it can't be read without group {each.ledger}.")
+            continue
+        path = directory / f"{each.name}{'.partial' if keyspace.lost_groups else ''}.db"
         _write(path, keyspace.backup())
         print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}, the same in all its groups")
         if keyspace.has_gaps:
             print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
-        elif not recovered.has_all_commits:
+        elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")
         print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded")
         print(f"                      ostraka keyspace restore {each.name} {shell_word(path)}")
+    return are_whole
 
 
 def _save_buckets(recovered: Recovered, directory: Path) -> None:
@@ -132,7 +151,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="ostraka recover", description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
-        "directories", type=Path, nargs="+", metavar="DIRECTORY", help="the --data-dir of a member that survives"
+        "directories", type=Path, nargs="+", metavar="DIRECTORY", help="the --data-dir of a node that survives"
     )
     parser.add_argument("--data-dir", help="the new directory; default: only report")
     parser.add_argument("--wal-dir", help="a separate new directory for the log")
@@ -192,7 +211,8 @@ def _report(recovered: Recovered) -> Iterator[str]:
     """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
     for each in recovered.survivors:
         time = f"{each.last_write:%Y-%m-%d %H:%M:%S} UTC"
-        yield f"{each.path}: {printable(each.birth.name)}, log up to entry {each.last}, in files dated {time}"
+        content = "a data node" if each.is_data_node else f"log up to entry {each.last}"
+        yield f"{each.path}: {printable(each.birth.name)}, {content}, in files dated {time}"
         yield from (f"  damaged: {damage}" for damage in each.log_damage)
         if each.table_damage:
             yield f"  damaged: {each.table_damage}"

@@ -1,0 +1,89 @@
+"""Measures how the capacity of a sharded keyspace grows with the number of nodes.
+
+    .venv/bin/python benchmarks/scale_out.py [--nodes 3 12] [--callers 64] [--seconds 2] [--megabytes 320]
+
+Each cluster has three members, and the other nodes are data nodes, in three zones. Its keyspace has three replicas, and
+one group for each node. The groups own equal parts of 10,000 keys. Each node has the same number of callers, who choose
+keys at random, so most requests need other nodes.
+
+One machine can't show a speed-up. So the figure is the *capacity*: operations per second of CPU time of the busiest
+process. Nodes that share cores wait for them, and meanwhile their batches grow. So the figure holds for nodes under
+full load. At the end, large values replace all others, and the data directories are measured.
+"""
+
+from __future__ import annotations
+
+import argparse
+import subprocess
+import time
+from dataclasses import replace
+from pathlib import Path
+
+from versus.cluster import NODES, Cluster, System
+from versus.driver import KEYS, Driver, LoadFailed, build
+from versus.main import REPOSITORY, find_ostraka, positive, positive_int
+from versus.report import Row
+from versus.usage import describe_machine
+
+ROWS = {"puts": "put", "gets": "get", "transactions of two keys": "transact"}
+ZONES = ("a", "b", "c")
+SETTLING_SECONDS = 3  # For the preferred leaders to take over, and for a flush.
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--nodes", type=int, nargs="+", default=[3, 12], choices=range(NODES, 25), metavar="N")
+    parser.add_argument("--callers", type=positive_int, default=64, help="for each node")
+    parser.add_argument("--seconds", type=positive, default=2.0, help="of load in each row, for each three nodes")
+    parser.add_argument("--megabytes", type=int, default=320, help="of data for the directories; 0: omit this row")
+    parser.add_argument("--program", help="the command `ostraka` of another build")
+    options = parser.parse_args()
+    directory = REPOSITORY / "build" / "bench"
+    directory.mkdir(parents=True, exist_ok=True)
+    system = find_ostraka()
+    if options.program:
+        system = replace(system, command=(options.program, "serve"))
+    columns = [measure(system, directory, size, options) for size in options.nodes]
+    print(describe_machine(directory))
+    print("| |", " | ".join(f"{size} nodes" for size in options.nodes), "| last ÷ first |")
+    print("|---|" + "---:|" * (len(columns) + 1))
+    for name, first in columns[0].items():
+        figures = " | ".join(f"{column[name]:,.0f}" for column in columns)
+        print(f"| {name} | {figures} | {columns[-1][name] / first:.2f} |")
+
+
+def measure(system: System, directory: Path, size: int, options: argparse.Namespace) -> dict[str, float]:
+    """All figures of one cluster."""
+    driver = Driver(build(directory), options.seconds * size / NODES, 0.2, options=("-keyspace=sharded",))
+    figures: dict[str, float] = {}
+    with Cluster(system, directory, zones=ZONES) as cluster:
+        cluster.add_data_nodes(size - NODES)
+        time.sleep(SETTLING_SECONDS)
+        create = [system.command[0], "keyspace", "create", "sharded", "--sharded", "--groups", str(size), "--split"]
+        create += [f"bench/{KEYS * part // size:08}" for part in range(1, size)]
+        subprocess.run([*create, "--endpoints", cluster.nodes[0].client_url], check=True, stdout=subprocess.DEVNULL)
+        time.sleep(SETTLING_SECONDS)
+        driver.fill(cluster.nodes)
+        for name, do in ROWS.items():
+            sample = driver.measure("", Row(name, do, options.callers * size), 0, cluster.nodes)
+            if sample.void:
+                raise LoadFailed(f"{name} on {size} nodes: {sample.void}")
+            figures[f"{name}: capacity"] = 1e6 / sample.per_operation(max(sample.node_cpu_us))
+            figures[f"{name}: CPU µs of all nodes"] = sample.cpu
+        if options.megabytes > 0:
+            total = options.megabytes << 20
+            replace(driver, value=total // KEYS, most_bytes=total).fill(cluster.nodes)
+            time.sleep(SETTLING_SECONDS)
+            figures["largest data directory, MiB"] = max(
+                megabytes(cluster.directory / each.name) for each in cluster.nodes
+            )
+    return figures
+
+
+def megabytes(directory: Path) -> int:
+    """The disk space of a directory. `du` also copes with files that vanish meanwhile."""
+    return int(subprocess.run(["du", "-sm", str(directory)], capture_output=True, check=False).stdout.split()[0])
+
+
+if __name__ == "__main__":
+    main()

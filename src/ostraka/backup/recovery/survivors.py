@@ -23,7 +23,6 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
-from ostraka.database.cluster import nodes
 from ostraka.database.cluster.alarms import Alarms
 from ostraka.database.commands import (
     Keyspace,
@@ -89,8 +88,7 @@ class Survivor(msgspec.Struct):
     @property
     def is_data_node(self) -> bool:
         """True if its default group is only a copy of the catalog."""
-        node = None if self.table is None else nodes.find(self.table, self.identity.member)
-        return node is not None and not node.is_member
+        return self.birth.machine != 0
 
     def replica_of(self, group: GroupId, placement: Placement | None) -> PlacedReplica:
         """The newest replica of a keyspace's group that this node may have. Its table and the catalog may both lag."""

@@ -31,8 +31,9 @@ OTHER_PATHS: Final = {
     "/v3/lock/unlock": "/v3lockpb.Lock/Unlock",
     **{
         f"/v3/keyspaces/{name.lower()}": f"/ostraka.v1.Keyspaces/{name}"
-        for name in ("Create", "Delete", "List", "Describe", "Split", "Merge", "Move", "Raise")
+        for name in ("Create", "Delete", "List", "Describe", "Split", "Merge", "Move", "Raise", "SetReplicas")
     },
+    **{f"/v3/nodes/{name.lower()}": f"/ostraka.v1.Nodes/{name}" for name in ("List", "Drain", "Remove")},
     **{
         f"/v3/buckets/{name.lower()}": f"/ostraka.v1.Buckets/{name}"
         for name in ("Create", "Delete", "List", "ChangeRing", "Get", "Change", "Scan")

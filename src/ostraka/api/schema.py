@@ -40,6 +40,7 @@ FILES = (
     "joining.proto",
     "keyspaces.proto",
     "buckets.proto",
+    "nodes.proto",
     "monitoring.proto",
 )
 """The `.proto` files. Each comes after the files that it imports."""

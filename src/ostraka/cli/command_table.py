@@ -59,6 +59,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "create, list and show sharded keyspaces",
         {
             "create": Command("commands.admin.keyspace.create", "create a sharded keyspace"),
+            "update": Command("commands.admin.keyspace.update", "change the number of replicas"),
             "delete": Command("commands.admin.keyspace.delete", "delete a sharded keyspace with all its keys"),
             "list": Command("commands.admin.keyspace.list_keyspaces", "list the sharded keyspaces"),
             "status": Command(
@@ -141,6 +142,15 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         },
         notes=f"{OPTIONS} For a PBFT cluster, give the endpoints of all members:\n"
         "a change is requested from more members than may be faulty.",
+    ),
+    "nodes": Command("commands.admin.node.nodes", "list members and data nodes, with the replicas on them"),
+    "node": Group(
+        "move all replicas away from a node, or remove it",
+        {
+            "drain": Command("commands.admin.node.drain", "move all replicas of keyspaces away from a node"),
+            "remove": Command("commands.admin.node.remove", "drain a data node, and remove it permanently"),
+            "list": Command("commands.admin.node.nodes", "list the nodes"),
+        },
     ),
     "move-leader": Command("commands.admin.member.move_leader", "transfer the leadership to another member"),
     "backup": Group(

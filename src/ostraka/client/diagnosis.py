@@ -191,6 +191,15 @@ def member_findings(each: Examined, timeout: float) -> Iterator[Finding]:
         yield Finding(each.endpoint, f"its clock and the clock of this machine differ by {difference:.0f} s", do)
 
 
+def placement_findings(client: Client) -> list[Finding]:
+    """Problems of the replicas of keyspaces. etcd and older members report none, and only root may ask."""
+    try:
+        reply = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest())
+    except OstrakaError:
+        return []
+    return [Finding(CLUSTER, each.what, each.advice, each.outage) for each in reply.findings]
+
+
 def bucket_findings(endpoint: str, page: str) -> Iterator[Finding]:
     """Problems of the buckets' replica on one member, from its metrics."""
     metrics = {name: float(value) for name, value in re.findall(r"^ostraka_bucket_(\w+) (\S+)$", page, re.MULTILINE)}

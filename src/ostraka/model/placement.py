@@ -12,12 +12,14 @@ from typing import Final
 
 import msgspec
 
-from ostraka.model.ids import GroupId, NodeId
+from ostraka.model.ids import SECOND, Duration, GroupId, NodeId
 
 DEFAULT_REPLICAS: Final = 3
 MAX_REPLICAS: Final = 7
 MAX_GROUPS: Final = 64
 """Maximum number of groups on a node, with the default one. Each group costs CPU and memory."""
+REPAIR_AFTER: Final[Duration] = 300 * SECOND
+"""The default time without a report after which a node's replicas are restored elsewhere."""
 ADDED_LOGS: Final = 1 << 31
 """The log ids of added replicas are above this number. All ids of groups are below it."""
 

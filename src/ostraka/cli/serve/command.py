@@ -152,6 +152,7 @@ def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> 
         retention=_retention(settings, default.retention),
         corruption_checks=_corruption_checks(settings),
         backups=_backup_settings(settings, default.backups),
+        repair_after=_duration(settings, ("repair-after",), default.repair_after),
         watch_progress_interval=_duration(
             settings,
             ("watch-progress-notify-interval", "experimental-watch-progress-notify-interval"),

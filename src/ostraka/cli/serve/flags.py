@@ -187,6 +187,7 @@ SUPPORTED: tuple[Flag, ...] = (
     Flag("backup-dir", T, "", "Directory for regular backups of this member. Default: no regular backups."),
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
+    Flag("repair-after", D, "5m", "Time after which the replicas of a silent node are restored on other nodes."),
     Flag("max-txn-ops", N, "128", "Maximum number of operations in a transaction."),
     Flag("max-learners", N, "1", "Maximum number of learners. New members that will vote don't count."),
     Flag("experimental-max-learners", N, "1", "Older name of --max-learners."),

@@ -108,6 +108,11 @@ class Keyspaces:
         group.change_checks.append(lambda members: self.change_refusal())
         host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
 
+    @property
+    def is_member(self) -> bool:
+        """False on a data node."""
+        return all(each.is_member for each in self._group.query(ListNodes()) if each.id == self._host.identity.member)
+
     def get(self, name: str) -> OpenKeyspace | None:
         """The keyspace of this name; None if this node does not know it, or opens it at the moment."""
         return self._open.get(name)
@@ -191,9 +196,7 @@ class Keyspaces:
             self._host.clock.call_soon(self._follow_default_group)
 
     def _holdings(self) -> NodeHoldings:
-        own = self._host.identity.member
-        is_member = all(each.is_member for each in self._group.query(ListNodes()) if each.id == own)
-        return NodeHoldings(self._host, self._group, is_member)
+        return NodeHoldings(self._host, self._group, self.is_member)
 
     def _follow_rows(self) -> None:
         """Use the new routes at once. Open and delete replicas once the rows that say so are durable."""

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
+from typing import Final
 
 import msgspec
 
 from ostraka.database.commands import Keyspace, Node, NodeState
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.placement import Placement, Placements
+
+UNKNOWN_ROOM: Final = 1 << 60  # The room of a node that has not reported it.
 
 
 class Contact(StrEnum):
@@ -27,7 +30,7 @@ class NodeView(msgspec.Struct, frozen=True):
     contact: Contact = Contact.ALIVE
     silence: Duration = 0
     size: int = 0
-    room: int = 1 << 60
+    room: int = UNKNOWN_ROOM
     is_learner: bool = False
 
     @property
@@ -59,6 +62,10 @@ class Overview(msgspec.Struct, frozen=True):
     keyspaces: tuple[Keyspace, ...]
     placements: Placements
     usage: dict[GroupId, GroupUsage] = {}
+
+    @property
+    def placed_keyspaces(self) -> list[Keyspace]:
+        return [each for each in self.keyspaces if each.number in self.placements.keyspaces]
 
     @property
     def is_cut_off(self) -> bool:

@@ -75,7 +75,10 @@ class Placer:
 
         A group can lose a minority of full data nodes. But a member must not fail, as the default group needs it.
         """
-        placements, members = self.placements, self._catalog.meta.members.everyone()
+        placements = self.placements
+        if not alarmed and not placements.full_nodes:
+            return False
+        members = self._catalog.meta.members.everyone()
         if keyspace.number not in placements.keyspaces or not set(members).issuperset(alarmed):
             return bool(alarmed)
         return any(

@@ -84,7 +84,7 @@ class _Plan:
         self._targets: Final = overview.alive(self.usable)
         self._commands: Final[list[Command]] = []
         placements = overview.placements
-        self._keyspaces: Final = [each for each in overview.keyspaces if each.number in placements.keyspaces]
+        self._keyspaces: Final = overview.placed_keyspaces
         self._keyspace_of: Final = {group: each.number for each in self._keyspaces for group in each.groups}
         self._wanted: Final = {number: each.replicas for number, each in placements.keyspaces.items()}
         self._replicas: Final = _Counts()

@@ -7,17 +7,16 @@ from typing import Final
 
 from ostraka.database.commands import ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
+from ostraka.model.placement import REPAIR_AFTER
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview
+from ostraka.node.placement.overview import UNKNOWN_ROOM, Contact, GroupUsage, NodeView, Overview
 from ostraka.transport import wire
 
-REPAIR_AFTER: Final[Duration] = 300 * SECOND
-"""The default time without a report after which a node's replicas are restored elsewhere."""
 MISSED_REPORTS: Final = 5
 """The number of missed reports after which a node is silent."""
 
-_UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, 1 << 60, {})
+_UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 
 
 class Reports:
@@ -26,7 +25,7 @@ class Reports:
     def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
         # The server sets these two.
         self.repair_after = REPAIR_AFTER
-        self.space: Callable[[], tuple[int, int]] = lambda: (_UNKNOWN.size, _UNKNOWN.room)  # See `wire.Usage`.
+        self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
         self._host: Final = host
         self._catalog: Final = catalog
         self._interval: Final = interval

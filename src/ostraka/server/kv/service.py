@@ -69,7 +69,7 @@ class KV:
         if not command.key:
             return EMPTY_KEY
         rpc.check_size()
-        if self.member.lacks_space(rpc.call, rpc.size):
+        if self.member.lacks_space(rpc.call, rpc.size, rpc.keyspace):
             return NO_SPACE
         return self._keyspace(rpc).write(rpc, command)
 
@@ -103,7 +103,7 @@ class KV:
             raise CallRefused(refused.failure, refused.detail)
         if only_reads:
             return self._keyspace(rpc).query(rpc, command, serializable)
-        if (member.full_members or member.quota) and has_puts(command) and member.lacks_space(rpc.call, rpc.size):
+        if member.may_lack_space() and has_puts(command) and member.lacks_space(rpc.call, rpc.size, rpc.keyspace):
             return NO_SPACE
         rpc.check_size()
         return self._keyspace(rpc).write(rpc, command)

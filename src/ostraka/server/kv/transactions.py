@@ -107,10 +107,10 @@ class Transactions:
             return NO_TRANSACTIONS_YET
         if 0 < ask.revision < rpc.sharded.first_revision:
             return EARLIER_KEYSPACE
-        if self.member.full_members or self.member.quota:
+        if self.member.may_lack_space():
             puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
             size = sum([len(each.key) + len(each.value or b"") for each in puts])
-            if puts and self.member.lacks_space(rpc.call, size):
+            if puts and self.member.lacks_space(rpc.call, size, rpc.keyspace):
                 return NO_SPACE
         rpc.writes = True
         return _commit_sharded(rpc, ask)

@@ -14,6 +14,7 @@ from ostraka.consensus.quorum import phases
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
+from ostraka.model.placement import REPAIR_AFTER
 from ostraka.server.process import identity
 from ostraka.transport import tls
 from ostraka.transport.tls import TlsConfig
@@ -120,6 +121,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     log_level: str = "info"
     log_format: str = "console"  # One of `logs.FORMATS`.
     log_outputs: tuple[str, ...] = ("default",)
+    repair_after: Duration = REPAIR_AFTER
 
     def member_ids(self) -> dict[str, NodeId]:
         """The id of each initial member by its name."""

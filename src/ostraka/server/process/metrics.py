@@ -30,6 +30,7 @@ from ostraka.node.metrics import (
     RANGE_BOUNDS,
     Histogram,
 )
+from ostraka.node.placement.findings import NODE_STATES, missing_replicas, state_of
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.rpc.member import Member
@@ -78,6 +79,7 @@ class NodeCollector(Collector):
         yield from self._leases()
         yield from self._watches()
         yield from self._buckets()
+        yield from self._placement()
         yield from self._disk()
         yield from self._network()
         yield from self._calls()
@@ -168,6 +170,21 @@ class NodeCollector(Collector):
         yield _counter("etcd_debugging_mvcc_events", "Changes of keys.", activity.puts + activity.deletes)
         if (keys := self._key_count.value()) is not None:
             yield _gauge("etcd_debugging_mvcc_keys_total", "Existing keys.", keys)
+
+    def _placement(self) -> Iterator[Metric]:
+        groups = [each for each in self.member.host.groups.values() if each is not self.member.group]
+        yield _gauge("ostraka_replicas", "Replicas of keyspaces' groups on this node.", len(groups))
+        yield _gauge("ostraka_replicas_leading", "Those that lead.", sum(each.role == "leader" for each in groups))
+        keyspaces = self.member.keyspaces
+        if keyspaces is None or self.member.failed or not keyspaces.is_member:
+            return
+        overview = keyspaces.placer.overview()
+        placed, states = overview.placements.groups.values(), list(map(state_of, overview.nodes.values()))
+        counts = [([state], states.count(state)) for state in NODE_STATES]
+        yield _labelled(GaugeMetricFamily, "ostraka_nodes", "Members and data nodes.", ["state"], counts)
+        missing = sum(missing_replicas(overview).values())
+        yield _gauge("ostraka_replicas_missing", "Replicas that are incomplete, or don't answer.", missing)
+        yield _gauge("ostraka_groups_moving", "Groups whose replicas change.", sum(each.is_changing for each in placed))
 
     def _leases(self) -> Iterator[Metric]:
         counts: LeaseCounts | None = None if self.member.failed else self.member.query(CountLeases())

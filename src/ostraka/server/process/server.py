@@ -255,6 +255,7 @@ class Server:
         else:
             self.group = self.host.open_group(DEFAULT_GROUP, consensus, machine, self._initial_members, settings)
         self.keyspaces = Keyspaces(self.host, self.group, consensus, settings, config.request_timeout())
+        self.keyspaces.placer.reports.repair_after = config.repair_after
         self.buckets = Buckets(self.host, self.group, time.time_ns, partial(secrets.token_bytes, SESSION_KEY_BYTES))
         if config.is_data_node:
             self._directory = CatalogDirectory(self.host, self.group, self._addresses)

@@ -25,6 +25,7 @@ from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.node.keyspaces.buckets import Buckets
+    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
     from ostraka.node.keyspaces.sharded import Keyspaces
     from ostraka.server.services.cluster.snapshot import StartBackup
 
@@ -42,6 +43,7 @@ class Member:
     """One member of the cluster, which serves the default keyspace."""
 
     is_stopping = False  # True once `stop` was called.
+    raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
 
@@ -197,9 +199,9 @@ class Member:
         self._quota_room = self.quota - used - sum([size for _, size in self._admitted])
         return used
 
-    def lacks_space(self, call: ServerCall, size: int) -> bool:
+    def lacks_space(self, call: ServerCall, size: int, keyspace: OpenKeyspace | None = None) -> bool:
         """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
-        if self.quota and not self.full_members:
+        if self.quota and not self.full_members and self.raises_alarms:
             if size > self._quota_room:
                 for measure in self.on_quota_reached:
                     measure(size)
@@ -207,7 +209,13 @@ class Member:
                 return True
             self._quota_room -= size
             self._admitted.append((call, size))
-        return bool(self.full_members)
+        if keyspace is None or self.keyspaces is None:
+            return bool(self.full_members)
+        return self.keyspaces.placer.lacks_space(keyspace.keyspace, self.full_members)
+
+    def may_lack_space(self) -> bool:
+        """False if `lacks_space` would do nothing."""
+        return bool(self.full_members or self.quota or (self.keyspaces and self.keyspaces.placer.placements.full_nodes))
 
     def capacity(self) -> int:
         """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""

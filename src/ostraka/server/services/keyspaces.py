@@ -9,21 +9,26 @@ from typing import TYPE_CHECKING, Any, Final
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.cluster.keyspaces import replicas_error
 from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,
     CreateKeyspace,
+    CreatePlacedKeyspace,
     DatabaseStatus,
     DeleteKeyspace,
     Failure,
     Keyspace,
     ListKeyspaces,
     ReadStatus,
+    SetReplicas,
 )
 from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
 from ostraka.errors import Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId
+from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
+from ostraka.node.placement.planner import first_nodes
 from ostraka.server.kv.sharded import packer_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
@@ -32,6 +37,7 @@ from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_key
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, Wait
 from ostraka.sharding import steps
+from ostraka.server.services.cluster.nodes import overview_of, refusal, require_placement
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -62,6 +68,7 @@ PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
 
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
 DEFAULT_DATA_GROUPS: Final = 2  # Number of data groups of a new keyspace, if the request has none.
+MAX_FIRST_GROUPS: Final = 300  # Maximum number of groups of a new keyspace. Their nodes are chosen in one turn.
 MAX_LISTED: Final = 100  # Maximum number of transactions in the description of a group.
 MAX_SPLIT_KEY_BYTES: Final = 4096  # The map of all ranges is in memory, and is part of replies.
 NOT_SHARDED: Final[Refusal] = (
@@ -84,6 +91,7 @@ class Keyspaces:
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/Create", self.create)
         methods.unary(f"{_SERVICE}/Delete", self.delete)
+        methods.unary(f"{_SERVICE}/SetReplicas", self.set_replicas)
         methods.unary(
             f"{_SERVICE}/List", self.list, lambda rpc, _: ServedBy.LEARNERS if _is_eventual(rpc) else ServedBy.VOTERS
         )
@@ -113,12 +121,39 @@ class Keyspaces:
             return NO_KEYSPACES_YET
         _check_split_keys(ask.splits)
         yield from read_index_for_root(rpc)
-        data_groups = ask.data_groups or DEFAULT_DATA_GROUPS
-        done = yield Propose(CreateKeyspace(ask.name, data_groups, tuple(ask.splits), group.meta.members.voters))
+        done = yield Propose(self._creation(ask))
         if isinstance(done, Failure):
             return done
-        response = etcd.KeyspaceCreateResponse(keyspace=_message(done.keyspace))
+        response = etcd.KeyspaceCreateResponse(keyspace=self._message(done.keyspace))
         return self.member.packer.header(0) + bytes(response.SerializeToString())
+
+    def _creation(self, ask: Any) -> CreateKeyspace | CreatePlacedKeyspace:
+        member, groups, replicas = self.member, ask.data_groups or DEFAULT_DATA_GROUPS, ask.replicas or DEFAULT_REPLICAS
+        if not ask.replicas and member.read(ReadStatus()).cluster_version < VERSION_12:
+            return CreateKeyspace(ask.name, groups, tuple(ask.splits), member.group.meta.members.voters)
+        require_placement(member)
+        if refused := replicas_error(replicas):
+            raise CallRefused(refused)
+        nodes = first_nodes(overview_of(member), min(groups, MAX_FIRST_GROUPS), replicas)
+        if len(nodes) < groups:
+            reason = (
+                f"the keyspace would have {groups} data groups, and there is room for {len(nodes)}, since a node has "
+                f"at most {MAX_GROUPS} groups, a draining one gets none, and a keyspace begins with at most "
+                f"{MAX_FIRST_GROUPS}: request fewer, as one group can hold many ranges"
+            )
+            raise CallRefused(refusal(reason, Status.RESOURCE_EXHAUSTED))
+        return CreatePlacedKeyspace(ask.name, tuple(ask.splits), replicas, tuple(nodes))
+
+    def set_replicas(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Change the number of a keyspace's replicas."""
+        member = self.member
+        yield from read_index_for_root(rpc)
+        require_placement(member)
+        if member.keyspaces is not None and (reason := member.keyspaces.change_refusal()):
+            return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
+        members = member.group.meta.members
+        done = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
+        return done if isinstance(done, Failure) else member.packer.header(0)
 
     def delete(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Delete a sharded keyspace."""
@@ -147,7 +182,7 @@ class Keyspaces:
         if not _is_eventual(rpc):
             yield from read_index_for_root(rpc)
         known = self.member.read(ListKeyspaces())
-        keyspaces = [_message(each) for each in sorted(known, key=lambda each: each.name)]
+        keyspaces = [self._message(each) for each in sorted(known, key=lambda each: each.name)]
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 

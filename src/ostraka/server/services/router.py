@@ -16,6 +16,7 @@ from ostraka.server.services.cluster.joining import Joining
 from ostraka.server.services.cluster.maintenance import Maintenance
 from ostraka.server.services.cluster.service import Cluster
 from ostraka.server.services.cluster.snapshot import Snapshots
+from ostraka.server.services.cluster.nodes import NodesService
 from ostraka.server.services.health import Health
 from ostraka.server.services.keyspaces import Keyspaces
 from ostraka.server.services.leases.service import Lease
@@ -46,6 +47,6 @@ def router_of(member: Member, watch: Watch | None = None) -> Router:
     data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member), Mirror(member))
     waiting = (KeyspaceWatches(watch), Signed(member, watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
-    for service in (*data, *waiting, *cluster, Health(member), Monitoring(member), Reflection()):
+    for service in (*data, *waiting, *cluster, NodesService(member), Health(member), Monitoring(member), Reflection()):
         service.register(methods)
     return methods.router

@@ -5,6 +5,8 @@ deletions and compactions can still be written. Each member also keeps a reserve
 program fills its disk. A member deletes the file if it starts on a full disk, or if the disk has no room to compact
 deleted data. It creates the file again when there is space.
 
+Each node also reports its room to the planner. A data node does only that: its alarm would stop all writes.
+
 On a volume below 1 GiB, all sizes here are smaller in proportion (`volume_scale`), and so are those of the log and of
 the table's files.
 """
@@ -147,11 +149,17 @@ class DiskSpaceMonitor:
             return
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
         headroom = max(self._free() - self._min_free, 0)
-        said = member.id in overview.full_members
+        keyspaces = member.keyspaces
+        member.raises_alarms = keyspaces is None or keyspaces.is_member
+        said = member.id in overview.full_members if member.raises_alarms else self._was_raised
         if self._was_raised and not said:  # A client may have cleared it.
             self._refused = 0, 0
         self._was_raised = said
         reason = self._why_full(said)
+        if keyspaces is not None:
+            keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
+        if not member.raises_alarms:
+            said = self._was_raised = bool(reason)
         # This member refuses puts at once. The others do so when they have applied the alarm.
         member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
         self._must_return_space = self._must_return_space or reason != ""
@@ -167,6 +175,11 @@ class DiskSpaceMonitor:
             self._alarm_pending = True
             log.warning("%s", reason or "there is disk space again: puts are accepted")
             member.group.propose(Request(encode(Alarm(member.id, bool(reason)))), self._answered)
+
+    def _space(self, headroom: int) -> tuple[int, int]:
+        """The size of this node's data, and its room."""
+        size, quota = self._member.size_in_use(), self._member.quota
+        return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
     def _sweep(self) -> None:
         """Remove all compacted rows of the history now. Otherwise each write removes some of them."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
-from ostraka.client.diagnosis import Access, ask, diagnose, network_findings
+from ostraka.client.diagnosis import Access, ask, diagnose, network_findings, placement_findings
 from ostraka.client.topology import list_nodes
 from ostraka.text import printable
 
@@ -23,7 +23,7 @@ def doctor(arguments: Sequence[str]) -> int:
     examined, findings = diagnose(options.endpoints, access)
     if examined:
         with open_client(options, [examined[0].endpoint]) as client:
-            findings = network_findings(lambda: list_nodes(client), access) + findings
+            findings = network_findings(lambda: list_nodes(client), access) + findings + placement_findings(client)
     for each in examined:
         state = "leads" if each.status.leader == each.status.header.member_id else "follows"
         state = state if each.status.leader else "has no leader"

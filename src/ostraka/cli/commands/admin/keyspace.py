@@ -28,6 +28,10 @@ from ostraka.cli.request import (
 )
 from ostraka.client import Client, Transaction
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.model.placement import DEFAULT_REPLICAS, MAX_REPLICAS
+
+_REPLICAS = integer(1, MAX_REPLICAS)
+_REPLICAS_HELP = "number of machines that store each key, as far as the cluster has so many"
 
 
 def create(arguments: Sequence[str]) -> int:
@@ -40,7 +44,10 @@ def create(arguments: Sequence[str]) -> int:
         type=integer(1, (1 << 32) - 1),
         default=0,
         metavar="N",
-        help="number of consensus groups that hold the keys; default: 2",
+        help="number of consensus groups that hold the keys at first; default: 2",
+    )
+    parser.add_argument(
+        "--replicas", type=_REPLICAS, metavar="N", help=f"{_REPLICAS_HELP}; default: {DEFAULT_REPLICAS}"
     )
     parser.add_argument(
         "--split",
@@ -57,10 +64,26 @@ def create(arguments: Sequence[str]) -> int:
         )
         return WRONG_USAGE
     request = etcd.KeyspaceCreateRequest(
-        name=options.name, sharded=True, data_groups=options.groups, splits=map(os.fsencode, options.split)
+        name=options.name,
+        sharded=True,
+        data_groups=options.groups,
+        replicas=options.replicas,
+        splits=map(os.fsencode, options.split),
     )
     lines = [f"keyspace {options.name} is created; use it with --keyspace {options.name}"]
     return send_request(options, "/ostraka.v1.Keyspaces/Create", request, lambda reply: lines, _CREATED_TABLE)
+
+
+def update(arguments: Sequence[str]) -> int:
+    """Run `ostraka keyspace update NAME --replicas N`. Returns the exit code."""
+    parser = command_parser("keyspace update", "Change the number of replicas. Clients can use the keyspace meanwhile.")
+    parser.add_argument("name")
+    parser.add_argument("--replicas", type=_REPLICAS, required=True, metavar="N", help=_REPLICAS_HELP)
+    options = parser.parse_args(arguments)
+    request = etcd.KeyspaceSetReplicasRequest(name=options.name, replicas=options.replicas)
+    lines = ["the change has begun; ostraka nodes --groups shows its progress"]
+    table: Table = (("name", "replicas"), lambda reply: [(options.name, options.replicas)])
+    return send_request(options, "/ostraka.v1.Keyspaces/SetReplicas", request, lambda reply: lines, table)
 
 
 def delete(arguments: Sequence[str]) -> int:
@@ -223,8 +246,8 @@ _CREATED_TABLE: Table = (
     lambda reply: [(reply.keyspace.name, reply.keyspace.data_groups)],
 )
 _KEYSPACES_TABLE: Table = (
-    ("name", "data groups"),
-    lambda reply: [(each.name, each.data_groups) for each in reply.keyspaces],
+    ("name", "data groups", "replicas"),
+    lambda reply: [(each.name, each.data_groups, each.replicas or "all members") for each in reply.keyspaces],
 )
 _REVISION_TABLE: Table = (("revision",), lambda reply: [(reply.header.revision,)])
 _RANGES_TABLE: Table = (("from", "to", "group", "leader"), _range_rows)

@@ -1,0 +1,148 @@
+"""`ostraka nodes` and `ostraka node`: show the placement of replicas, and drain and remove nodes."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+from rich.filesize import decimal
+
+from ostraka.api import etcd
+from ostraka.cli.connection import open_client
+from ostraka.cli.request import DONE, Table, call_when_ready, command_parser, print_error, print_reply
+from ostraka.client import Client
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.text import printable
+
+POLL_INTERVAL: Final = 0.5  # Seconds between two questions for the progress.
+
+_SERVICE: Final = "/ostraka.v1.Nodes"
+
+
+def nodes(arguments: Sequence[str]) -> int:
+    """Run `ostraka nodes`. Returns the exit code."""
+    parser = command_parser("nodes", "List the members and data nodes, the replicas that move, and missing ones.")
+    parser.add_argument("--groups", action="store_true", help="list the groups of keyspaces with their nodes instead")
+    options = parser.parse_args(arguments)
+    options.output = options.output or "table"
+    try:
+        with open_client(options) as client:
+            reply = call_when_ready(client, f"{_SERVICE}/List", etcd.NodeListRequest(), options.timeout)
+    except OstrakaError as error:
+        return print_error(error)
+    print_reply(options, reply, lambda reply: [], _GROUPS_TABLE if options.groups else _NODES_TABLE)
+    if options.output == "table":
+        for line in (*_moves(reply), *_findings(reply)):
+            print(printable(line))
+    return DONE
+
+
+def drain(arguments: Sequence[str]) -> int:
+    """Run `ostraka node drain NODE`. Returns the exit code."""
+    parser = _parser("drain", "Move all replicas of keyspaces and buckets away from a node. It gets no new ones.")
+    parser.add_argument("--cancel", action="store_true", help="let the node take replicas again")
+    parser.add_argument("--no-wait", action="store_true", help="return as soon as the draining has begun")
+    options = parser.parse_args(arguments)
+    request = etcd.NodeDrainRequest(node=options.node, cancel=options.cancel)
+    try:
+        with open_client(options) as client:
+            reply = call_when_ready(client, f"{_SERVICE}/Drain", request, options.timeout)
+            if not options.cancel and not options.no_wait:
+                _wait_until_drained(client, reply.id, options)
+    except OstrakaError as error:
+        return print_error(error)
+    return _done(options, reply, "active" if options.cancel else "draining" if options.no_wait else "drained")
+
+
+def remove(arguments: Sequence[str]) -> int:
+    """Run `ostraka node remove NODE`. Returns the exit code."""
+    options = _parser("remove", "Drain a data node, and remove it for good. Its process ends.").parse_args(arguments)
+    request = etcd.NodeRemoveRequest(node=options.node)
+    try:
+        with open_client(options) as client:
+            while not (reply := call_when_ready(client, f"{_SERVICE}/Remove", request, options.timeout)).removed:
+                _wait_until_drained(client, reply.id, options)
+                request.node = f"{reply.id:x}"  # Another node may have got its name meanwhile.
+    except OstrakaError as error:
+        return print_error(error)
+    return _done(options, reply, "removed")
+
+
+def _parser(name: str, description: str) -> argparse.ArgumentParser:
+    parser = command_parser(f"node {name}", f"{description} After Ctrl-C, the node continues to drain.")
+    parser.add_argument("node", type=printable, help="its name or id: see ostraka nodes")
+    return parser
+
+
+def _done(options: argparse.Namespace, reply: Any, state: str) -> int:
+    table: Table = (("id", "state"), lambda reply: [(f"{reply.id:x}", state)])
+    print_reply(options, reply, lambda reply: [f"node {options.node} is {state}"], table)
+    return DONE
+
+
+def _wait_until_drained(client: Client, node: int, options: argparse.Namespace) -> None:
+    """Print each change of the progress. Raises OstrakaError."""
+    shown: list[str] = []
+    while True:
+        try:
+            reply = call_when_ready(
+                client, f"{_SERVICE}/List", etcd.NodeListRequest(linearizable=True), options.timeout
+            )
+        except OstrakaError as error:
+            raise OutcomeUnknown(
+                f"the node drains, but its progress is unknown: repeat this command ({error})"
+            ) from error
+        if any(each.id == node and not each.draining for each in reply.nodes):
+            raise Refused("another command has canceled the draining")
+        sizes = [each.bytes for each in reply.groups if node in each.nodes]
+        buckets = " and buckets" if any(each.id == node and each.stores_buckets for each in reply.nodes) else ""
+        if not sizes and not buckets:
+            return
+        lines = [f"replicas left: {len(sizes)} ({decimal(sum(sizes))}){buckets}", *_findings(reply)]
+        for line in lines:
+            if line not in shown and not options.output:
+                print(printable(line), flush=True)
+        shown = lines
+        time.sleep(POLL_INTERVAL)
+
+
+def _names(reply: Any, ids: Iterable[int]) -> str:
+    names = {each.id: each.name for each in reply.nodes}
+    return ", ".join(sorted(names.get(each) or f"{each:x}" for each in ids if each)) or "none"
+
+
+def _moves(reply: Any) -> Iterator[str]:
+    for each in reply.groups:
+        changes = [
+            f"{verb} {_names(reply, ids)}" for verb, ids in (("adds", each.joining), ("removes", each.leaving)) if ids
+        ]
+        if changes:
+            yield f"group {each.id} of {each.keyspace} {' and '.join(changes)}: {each.reason}"
+
+
+def _findings(reply: Any) -> list[str]:
+    return [f"{each.what}: {each.advice}" for each in reply.findings]
+
+
+def _node_row(node: Any) -> Sequence[object]:
+    state = f"{node.state} for {node.silent_seconds} s" if node.silent_seconds else node.state
+    sizes = [decimal(each) if node.bytes or node.free_bytes else "" for each in (node.bytes, node.free_bytes)]
+    kind = "member" if node.member else "data"
+    return node.name, f"{node.id:x}", kind, node.zone, state, node.replicas, node.leaders, *sizes
+
+
+def _group_row(reply: Any, group: Any) -> Sequence[object]:
+    places = _names(reply, group.nodes), _names(reply, [group.leader])
+    return group.keyspace, group.id, *places, group.missing, decimal(group.bytes)
+
+
+_NODES_TABLE: Table = (
+    ("name", "id", "kind", "zone", "state", "replicas", "leaders", "size", "free"),
+    lambda reply: [_node_row(each) for each in reply.nodes],
+)
+_GROUPS_TABLE: Table = (
+    ("keyspace", "group", "nodes", "leader", "missing", "size"),
+    lambda reply: [_group_row(reply, each) for each in reply.groups],
+)

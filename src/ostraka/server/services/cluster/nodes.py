@@ -1,0 +1,203 @@
+"""Ostraka's Nodes service: lists the nodes with the placement of replicas, and drains and removes nodes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.database.cluster import nodes
+from ostraka.database.cluster.placement import replica_counts
+from ostraka.database.commands import (
+    VERSION_12,
+    Failure,
+    ListBuckets,
+    ListNodes,
+    Node,
+    NodeState,
+    ReadStatus,
+    SetNodeState,
+)
+from ostraka.model.ids import SECOND, NodeId
+from ostraka.model.placement import Placements, ReplicaState
+from ostraka.node.placement.findings import missing_replicas, problems, state_of
+from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.commands import read_index_for_root
+from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps
+from ostraka.translation.refusals import Refusal
+from ostraka.transport.http2.errors import Status
+
+_SERVICE: Final = "/ostraka.v1.Nodes"
+
+
+class NodesService:
+    """The Nodes service of one member."""
+
+    def __init__(self, member: Member) -> None:
+        self.member: Final = member
+
+    def register(self, methods: Methods) -> None:
+        methods.unary(f"{_SERVICE}/List", self.list, lambda rpc, _: ServedBy.LEARNERS)
+        methods.unary(f"{_SERVICE}/Drain", self.drain)
+        methods.unary(f"{_SERVICE}/Remove", self.remove)
+
+    def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """List the nodes, the placed groups, and their problems."""
+        if ask.linearizable:
+            yield from read_index_for_root(rpc)
+        overview = overview_of(self.member)
+        groups = [*_groups(overview)]
+        response = etcd.NodeListResponse(
+            nodes=_nodes(overview, Counter(each.leader for each in groups), self._ring()),
+            groups=groups,
+            findings=[each._asdict() for each in problems(overview)],
+        )
+        return self.member.packer.header(0) + bytes(response.SerializeToString())
+
+    def drain(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Begin or cancel the draining of a node."""
+        node = yield from self._find(rpc, ask.node)
+        return (yield from self._set_state(node, NodeState.ACTIVE if ask.cancel else NodeState.DRAINING))
+
+    def remove(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Remove a data node, or begin to drain it."""
+        node = yield from self._find(rpc, ask.node)
+        if node.is_member:
+            return refusal(f"this is a member: run `ostraka node drain`, and then `ostraka member remove {node.id:x}`")
+        can_go = node.id not in self._ring() and _can_go(overview_of(self.member), node)
+        can_go = can_go or node.state is NodeState.REMOVED
+        return (yield from self._set_state(node, NodeState.REMOVED if can_go else NodeState.DRAINING))
+
+    def _find(self, rpc: Rpc, name: str) -> Steps[Node]:
+        """The node with this id or name. A removed one counts only if no other has its name."""
+        yield from read_index_for_root(rpc)
+        require_placement(self.member)
+        known: tuple[Node, ...] = self.member.read(ListNodes())
+        found = [each for each in known if f"{each.id:x}" == name] or [
+            each for each in known if each.name == name != ""
+        ]
+        present = [each for each in found if each.state is not NodeState.REMOVED]
+        if not found:
+            raise CallRefused(nodes.unknown(name))
+        if len(present) > 1:
+            raise CallRefused(refusal("several nodes have this name: give the id that `ostraka nodes` shows"))
+        return (present or found)[0]
+
+    def _ring(self) -> set[NodeId]:
+        """The nodes that store data of buckets."""
+        ring = self.member.read(ListBuckets()).ring
+        return set() if ring is None else {each.member for each in (*ring.members, *ring.before)}.difference(ring.lost)
+
+    def _ring_objection(self, overview: Overview, node: Node) -> str:
+        """The reason why this node could not hand its buckets over, or ""."""
+        ring = self._ring()
+        if node.id not in ring:
+            return ""
+        if not overview.alive([node.id]):
+            return f"it stores buckets, and does not answer: start it, or run `ostraka bucket ring --drop {node.id:x}`"
+        others = [each for each in ring - {node.id} if each in overview.nodes and overview.nodes[each].takes_replicas]
+        if any(len(others) < each.replicas for each in self.member.read(ListBuckets()).buckets):
+            return "too few nodes would be left for the replicas of the buckets: first add a node"
+        return ""
+
+    def _set_state(self, node: Node, state: NodeState) -> Steps[Result]:
+        overview = overview_of(self.member)
+        if state is NodeState.DRAINING and (
+            reason := _drain_objection(overview, node) or self._ring_objection(overview, node)
+        ):
+            return refusal(reason)
+        done = yield Propose(SetNodeState(node.id, state))
+        if isinstance(done, Failure):
+            return done
+        response = etcd.NodeChangeResponse(id=node.id, removed=state is NodeState.REMOVED)
+        return self.member.packer.header(0) + bytes(response.SerializeToString())
+
+
+def overview_of(member: Member) -> Overview:
+    """The nodes and groups, as this member sees them."""
+    return Overview({}, (), Placements()) if member.keyspaces is None else member.keyspaces.placer.overview()
+
+
+def require_placement(member: Member) -> None:
+    """Raise CallRefused if this cluster must keep a replica of everything on every member."""
+    if member.group.byzantine:
+        raise CallRefused(refusal("with PBFT, every member has a replica of all data"))
+    if member.read(ReadStatus()).cluster_version < VERSION_12:
+        raise CallRefused(refusal("every member has a replica of all keyspaces until all members are upgraded"))
+
+
+def refusal(reason: str, status: Status = Status.FAILED_PRECONDITION) -> Refusal:
+    return status, f"ostraka: {reason}; nothing was done"
+
+
+def _can_go(overview: Overview, node: Node) -> bool:
+    """True if a node is drained, or if it is down, and its groups have a quorum without it."""
+    held = [each for each in overview.placements.groups.values() if node.id in each.nodes]
+    if overview.alive([node.id]):
+        return not held and node.state is NodeState.DRAINING  # An active node could get a replica at any moment.
+    return all(2 * len(overview.alive(side)) > len(side) for each in held for side in (each.source, each.target))
+
+
+def _drain_objection(overview: Overview, node: Node) -> str:
+    """The reason why this node could not give all its replicas away, or ""."""
+    others = [view for view in overview.nodes.values() if view.takes_replicas and view.node.id != node.id]
+    machines = len({view.node.machine for view in others})
+    for keyspace in overview.placed_keyspaces:
+        wanted = overview.placements.keyspaces[keyspace.number].replicas
+        for each in [overview.placements.groups[group] for group in keyspace.groups]:
+            if node.id in each.nodes and not overview.may_have_quorum(each):
+                return (
+                    f"group {each.group} of the keyspace {keyspace.name} has no quorum, so it can't move: start "
+                    f"{overview.names(each.nodes)}, or delete the keyspace"
+                )
+            if node.id in each.target and machines < min(wanted, len(each.target)):
+                return (
+                    f"too few machines would be left for the replicas of the keyspace {keyspace.name}: first add a "
+                    f"node, or lower their number with `ostraka keyspace update {keyspace.name} --replicas N`"
+                )
+    return ""
+
+
+def _nodes(overview: Overview, leaders: Counter[NodeId], ring: set[NodeId]) -> Iterator[Any]:
+    replicas = replica_counts(overview.placements)
+    for view in sorted(overview.nodes.values(), key=lambda view: (view.node.zone, view.name)):
+        node = view.node
+        yield etcd.NodeInfo(
+            id=node.id,
+            name=node.name,
+            zone=node.zone,
+            machine=node.machine,
+            member=node.is_member,
+            state=state_of(view),
+            client_urls=node.client_urls,
+            replicas=replicas[node.id],
+            leaders=leaders[node.id],
+            bytes=view.size,
+            free_bytes=0 if view.room == UNKNOWN_ROOM else view.room,
+            silent_seconds=0 if overview.alive([node.id]) else view.silence // SECOND,
+            draining=node.state is NodeState.DRAINING,
+            stores_buckets=node.id in ring,
+        )
+
+
+def _groups(overview: Overview) -> Iterator[Any]:
+    missing = missing_replicas(overview)
+    for keyspace in overview.placed_keyspaces:
+        for group in keyspace.groups:
+            placement, usage = overview.placements.groups[group], overview.usage_of(group)
+            yield etcd.GroupPlacement(
+                id=group,
+                keyspace=keyspace.name,
+                wanted=overview.placements.keyspaces[keyspace.number].replicas,
+                nodes=placement.nodes,
+                joining=placement.nodes_in(ReplicaState.JOINING),
+                leaving=placement.nodes_in(ReplicaState.LEAVING),
+                leader=usage.leader if overview.alive([usage.leader]) else 0,
+                bytes=usage.size,
+                missing=missing[group],
+                reason=placement.reason,
+            )

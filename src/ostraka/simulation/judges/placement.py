@@ -1,0 +1,93 @@
+"""Checks of placed groups: their replicas execute the same entries, and at the end all are in their places."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from ostraka.model.ids import SECOND, Duration, GroupId, Index, NodeId
+from ostraka.model.machine import Outcome
+from ostraka.model.placement import ADDED_LOGS, Placements
+from ostraka.model.requests import Entry
+from ostraka.node.group import Group
+from ostraka.node.placement.findings import missing_replicas
+from ostraka.node.placement.overview import Contact
+from ostraka.node.placement.planner import plan
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+
+SETTLING_TIMEOUT: Final[Duration] = 30 * SECOND
+
+
+class PlacementJudge:
+    """Observes the placed replicas of all nodes."""
+
+    def __init__(self, world: World) -> None:
+        self.newest = Placements()  # The newest placements that any node has seen.
+        self._world: Final = world
+        self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}
+        self._entries: Final[dict[tuple[GroupId, Index], object]] = {}
+
+    def observe(self, node: NodeId) -> None:
+        """Begin to observe the replicas that a node has opened in its last turn."""
+        member = self._world.members[node]
+        if member.host is None or member.keyspaces is None:
+            return
+        placements = member.keyspaces.placer.placements
+        if placements.version > self.newest.version:
+            self.newest = placements
+        for group in member.host.groups.values() if placements.groups else ():
+            before = self._observed.get((node, group.id))
+            if group is not before and group.id in placements.groups:
+                self._observed[node, group.id] = group
+                group.observers.append(partial(self._applied, node, group.id))
+                if group.ids.since > (0 if before is None else before.ids.since):
+                    self._world.counts["an added replica" if before is None else "a replica that came back"] += 1
+
+    def _applied(self, node: NodeId, group: GroupId, entry: Entry, outcome: Outcome) -> None:
+        content = entry.batches, entry.members
+        first = self._entries.setdefault((group, entry.index), content)
+        assert content == first, f"n{node} executes another entry {entry.index} of group {group} than others did"
+
+    def wait_until_settled(self) -> None:
+        """Check that all replicas are restored, and that all movement ends."""
+        if self.newest.groups:
+            try:
+                self._world.wait_until(lambda: not self._unrest(), "replicas are in place", timeout=SETTLING_TIMEOUT)
+            except AssertionError as error:
+                raise AssertionError(f"{error}\n  {self._unrest()}") from error
+
+    def _unrest(self) -> str:
+        """The first thing that is not settled, or ""."""
+        world = self._world
+        planner = next((world.members[node].keyspaces for node in world.nodes if world.leads(node)), None)
+        if planner is None:
+            return "no member leads"
+        overview = planner.placer.overview()
+        placed = overview.placements.groups
+        if placed and any(each.contact is Contact.SILENT for each in overview.nodes.values()):
+            return f"nodes are silent: {overview.nodes}"
+        if commands := plan(overview):
+            return f"the planner wants {commands}"
+        usable = [node for node in world.all_nodes if node in overview.nodes and overview.nodes[node].takes_replicas]
+        for group, missing in missing_replicas(overview).items():
+            nodes = placed[group].nodes
+            is_misplaced = missing or not set(usable).issuperset(nodes)
+            if placed[group].is_changing or (is_misplaced and not set(nodes).issuperset(usable)):
+                return f"{placed[group]} is not complete"
+        return next(filter(None, [self._unrest_at(node, overview.placements) for node in world.all_nodes]), "")
+
+    def _unrest_at(self, node: NodeId, placements: Placements) -> str:
+        host = self._world.members[node].host
+        if host is None:
+            return f"n{node} is down"
+        for each in placements.groups.values():
+            group = host.groups.get(each.group)
+            if (group is not None) != (node in each.nodes):
+                return f"n{node} does not follow {each}"
+            if group is not None and {*group.engine.status().members.voters} != {one.id for one in each.replicas}:
+                return f"n{node} has {group.status()}, and not {each}"
+        unused = host.log.log_ids() - {each.log_id for each in host.groups.values()}
+        left = [each for each in unused if each > ADDED_LOGS or each in placements.groups]
+        return f"n{node} keeps the logs {left} of deleted replicas" if left else ""

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 from ostraka.api.services import KEYSPACE, METHODS
-from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, CreateKeyspace, InitialMembers, Keyspace, encode
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    ClusterVersion,
+    CreateKeyspace,
+    InitialMembers,
+    Keyspace,
+    ListKeyspaces,
+    ListNodes,
+    ListPlacements,
+    NodeState,
+    encode,
+)
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.node.placement.overview import Contact, NodeView, Overview
+from ostraka.node.placement.placer import Placer
 from ostraka.transport.http2.client import Outcome as Ending
 from tests.sharding.local_keyspace import KEYSPACE as ORDERS_KEYSPACE
 from tests.sharding.local_keyspace import LocalKeyspace
@@ -17,6 +31,24 @@ from tests.sharding.local_keyspace import LocalKeyspace
 from .scripted import ME, OTHER, World
 
 ORDERS = {KEYSPACE: "orders"}
+
+
+class ScriptedPlacer:
+    """A `Placer` that plans nothing. All nodes are alive, except the `silent` ones."""
+
+    lacks_space = Placer.lacks_space
+
+    def __init__(self, catalog: Any) -> None:
+        self._catalog, self.silent, self.reports = catalog, set[int](), SimpleNamespace()
+
+    @property
+    def placements(self) -> Any:
+        return self._catalog.query(ListPlacements())
+
+    def overview(self) -> Overview:
+        nodes = [each for each in self._catalog.query(ListNodes()) if each.state is not NodeState.REMOVED]
+        views = {each.id: NodeView(each, Contact.SILENT if each.id in self.silent else Contact.ALIVE) for each in nodes}
+        return Overview(views, self._catalog.query(ListKeyspaces()), self.placements)
 
 
 class OpenKeyspaces(dict):  # type: ignore[type-arg]
@@ -27,6 +59,7 @@ class OpenKeyspaces(dict):  # type: ignore[type-arg]
     def __init__(self, world: World, keyspaces: Any) -> None:
         super().__init__(keyspaces)
         self._host, self._group, self._open, self._timeout = world.host, world.group, self, SECOND
+        self.placer, self.is_member, self.change_refusal = ScriptedPlacer(world.group), True, lambda: ""
 
     live_size = Keyspaces.live_size
 

@@ -7,7 +7,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.packing import Packer
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.keyspaces import replicas_error
 from ostraka.database.commands import (
@@ -20,6 +19,7 @@ from ostraka.database.commands import (
     Failure,
     Keyspace,
     ListKeyspaces,
+    ListPlacements,
     ReadStatus,
     SetReplicas,
 )
@@ -36,8 +36,8 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_keyspace
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, Wait
-from ostraka.sharding import steps
 from ostraka.server.services.cluster.nodes import overview_of, refusal, require_placement
+from ostraka.sharding import steps
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
     BeginMove,
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 MakeWork = Callable[[Coordinator, Any], Work[Any]]
 """Makes the work of a call from its parsed request."""
 
-PackResult = Callable[["OpenKeyspace", Packer, Any], bytes]
+PackResult = Callable[["OpenKeyspace", Rpc, Any], bytes]
 """Packs the response from the result of the work."""
 
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
@@ -100,7 +100,7 @@ class Keyspaces:
             ("Split", _split, _changed),
             ("Merge", _merge, _changed),
             ("Move", _move, _changed),
-            ("Raise", self._raise, lambda keyspace, packer, done: packer.header(done)),
+            ("Raise", self._raise, lambda keyspace, rpc, done: packer_of(rpc).header(done)),
         ):
             methods.unary(f"{_SERVICE}/{name}", partial(self._coordinate, work_of, pack))
 
@@ -124,7 +124,7 @@ class Keyspaces:
         done = yield Propose(self._creation(ask))
         if isinstance(done, Failure):
             return done
-        response = etcd.KeyspaceCreateResponse(keyspace=self._message(done.keyspace))
+        response = etcd.KeyspaceCreateResponse(keyspace=_message(self.member, done.keyspace))
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
     def _creation(self, ask: Any) -> CreateKeyspace | CreatePlacedKeyspace:
@@ -182,7 +182,7 @@ class Keyspaces:
         if not _is_eventual(rpc):
             yield from read_index_for_root(rpc)
         known = self.member.read(ListKeyspaces())
-        keyspaces = [self._message(each) for each in sorted(known, key=lambda each: each.name)]
+        keyspaces = [_message(self.member, each) for each in sorted(known, key=lambda each: each.name)]
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
@@ -206,7 +206,7 @@ class Keyspaces:
             return keyspace
         rpc.keyspace, rpc.writes = keyspace, pack is not _description
         done = yield Coordinate(work_of(keyspace.coordinator, ask))
-        return done if isinstance(done, Failure) else pack(keyspace, packer_of(rpc), done)
+        return done if isinstance(done, Failure) else pack(keyspace, rpc, done)
 
 
 def _is_eventual(rpc: Rpc) -> bool:
@@ -238,8 +238,10 @@ def _move(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
     return (yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, ask.group)))
 
 
-def _message(keyspace: Keyspace) -> Any:
-    return etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data))
+def _message(member: Member, keyspace: Keyspace) -> Any:
+    replication = member.read(ListPlacements()).keyspaces.get(keyspace.number)
+    replicas = 0 if replication is None else replication.replicas
+    return etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data), replicas=replicas)
 
 
 def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]]:
@@ -251,13 +253,11 @@ def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[Gro
     }
 
 
-def _description(
-    keyspace: OpenKeyspace, packer: Packer, found: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]
-) -> bytes:
+def _description(keyspace: OpenKeyspace, rpc: Rpc, found: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]) -> bytes:
     snapshot, holders = found
     known = keyspace.keyspace
     response = etcd.KeyspaceDescribeResponse(
-        keyspace=_message(known),
+        keyspace=_message(rpc.member, known),
         groups=[
             etcd.KeyspaceGroup(
                 id=each,
@@ -275,8 +275,8 @@ def _description(
             for each in snapshot.ranges
         ],
     )
-    return packer.header(snapshot.timestamp) + bytes(response.SerializeToString())
+    return packer_of(rpc).header(snapshot.timestamp) + bytes(response.SerializeToString())
 
 
-def _changed(keyspace: OpenKeyspace, packer: Packer, done: RangeChanged) -> bytes:
-    return packer.header(done.timestamp)
+def _changed(keyspace: OpenKeyspace, rpc: Rpc, done: RangeChanged) -> bytes:
+    return packer_of(rpc).header(done.timestamp)

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 CLUSTER: Final = 0xC1
 FIRST_DISK: Final = 0xD15C00
+REPAIR_AFTER: Final[Duration] = 1500 * MILLISECOND  # Some faults last longer, so nodes return from the dead.
 OWN_MACHINE_ROW: Final = b"z own"  # The table row with the state of a user's own state machine.
 
 
@@ -185,6 +186,7 @@ class SimulatedMember:
             else:
                 group = CatalogFollower(host, self._machine, settings).group
             self.keyspaces = Keyspaces(host, group, config.consensus, settings)
+            self.keyspaces.placer.reports.repair_after = REPAIR_AFTER
             self.buckets = self._world.open_buckets(self.node, host, group)
         except NewerFormat as error:
             self._version_too_old(error)

@@ -38,6 +38,7 @@ from ostraka.simulation.faults.fault_plan import (
 from ostraka.simulation.faults.faults import Drift, Fault, MemberChanges
 from ostraka.simulation.faults.interventions import begin_interventions
 from ostraka.simulation.faults.member_churn import MemberChurn
+from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.recoverability import DamageLimits
 from ostraka.simulation.judges.judge import Judge
 from ostraka.simulation.judges.rules import rule_of, violated_rule
@@ -144,7 +145,8 @@ class World:
         self.network: Final = SimulatedNetwork(self, self.dice("network"))
         self.network.on_send = self.judge.sent
         self.workload: Final = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
-        self._staged: Final = self.workload if isinstance(self.workload, StagedWorkload) else None
+        staged = self.workload if isinstance(self.workload, StagedWorkload) else None
+        self._staged: Final = staged if staged is not None and staged.min_fault_duration else None
         self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
         self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
         self.damage_limits: Final = self._damage_limits(nodes, settings)
@@ -161,13 +163,15 @@ class World:
     def _damage_limits(self, nodes: int, settings: Settings) -> DamageLimits:
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
-        copies = min(copies, 3) if self.scenario.data_nodes else copies  # A group of a keyspace has three replicas.
+        is_placed = self.scenario.data_nodes or getattr(self.workload, "places_replicas", False)
+        copies = min(copies, 3) if is_placed else copies  # A group of a keyspace has three replicas.
         return DamageLimits(copies if self.consensus.can_recover_log and not changes else 0)
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
         kinds = drawable_faults(self.consensus, nodes, self.seed)
-        return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
+        drawn = draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
+        return [*drawn, PlannedFault(NodeChanges)] if self.scenario.data_nodes else drawn
 
     @property
     def all_nodes(self) -> list[NodeId]:
@@ -458,6 +462,7 @@ class World:
         self.workload.end()
         self.wait_until(lambda: not self.workload.under_way(), "requests were answered")
         self.wait_until(self.workload.at_rest, "leases and watches have ended")
+        self.judge.placement.wait_until_settled()
         self.wait_until(self._all_up_to_date, "nodes have executed all entries")
         self.judge.compare_tables()
 

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
 MAX_JOINED: Final = 2  # The number of data nodes by which the cluster may grow.
-ZONE_OUTAGE: Final[Duration] = 3 * SECOND  # Members of a lost zone return after this time. Their replicas are gone then.
+ZONE_OUTAGE: Final[Duration] = (
+    3 * SECOND
+)  # Members of a lost zone return after this time. Their replicas are gone then.
 
 
 class NodeChanges(RecurringFault):

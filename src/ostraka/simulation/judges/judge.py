@@ -16,6 +16,7 @@ from ostraka.node.group import Group
 from ostraka.simulation.judges.log_recorder import LogRecorder, name_both
 from ostraka.simulation.judges.multipaxos import MultiPaxosJudge
 from ostraka.simulation.judges.pbft import PbftJudge
+from ostraka.simulation.judges.placement import PlacementJudge
 from ostraka.simulation.judges.raft import RaftJudge
 from ostraka.simulation.judges.replay import Replay, is_same_outcome
 
@@ -97,6 +98,7 @@ class Judge:
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
         self._engine_judge: Final = ENGINE_JUDGES.get(engine, GenericJudge)(world)
         # Called with the node after each of its turns.
+        self.placement: Final = PlacementJudge(world)
         self.on_turn: Final[list[Callable[[NodeId], None]]] = []
         self._log_recorder: Final = LogRecorder(world.trace) if world.trace.is_kept else None
 
@@ -205,6 +207,7 @@ class Judge:
         is_member = world.members[node].is_member
         if self._log_recorder is not None and is_member:
             self._log_recorder.observe(node, group.engine)
+        self.placement.observe(node)
         for observe in self.on_turn:
             observe(node)
         if node in world.damage_limits.damaged and self._has_recovered(node):
@@ -240,7 +243,10 @@ class Judge:
         if member.host is None:
             return False
         running = [each.keyspaces for each in self._world.members.values() if each.keyspaces is not None]
-        if any(keyspace.ledger not in member.host.groups for each in running for keyspace in each.known()):
+        placed = self.placement.newest.groups
+        groups = [group for each in running for keyspace in each.known() for group in keyspace.groups]
+        own = [group for group in groups if (node in placed[group].nodes if group in placed else member.is_member)]
+        if any(group not in member.host.groups for group in own):
             return False
         generation = member.host.log.own.generation
         if generation < self._generations.get(node, 0):

@@ -17,12 +17,17 @@ from msgspec.structs import replace
 
 from ostraka.checkers import watch
 from ostraka.checkers.watch import Event, Pair
-from ostraka.database.commands import CreateKeyspace, DeleteClosedKeyspace, DeleteKeyspace, ReadFirstRevision
+from ostraka.database.commands import (
+    CreateKeyspace,
+    CreatePlacedKeyspace,
+    DeleteClosedKeyspace,
+    DeleteKeyspace,
+    ReadFirstRevision,
+)
 from ostraka.model.ids import GroupId, Instant, NodeId
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import ListPrepared
 
 if TYPE_CHECKING:
@@ -172,7 +177,7 @@ class KeyspaceJudge:
         self.unbound: Final[set[str]] = set()
         self._world: Final = world
         self._histories: Final = {0: KeyspaceHistory(DEFAULT, 0, 0)}  # By the number of the keyspace.
-        self._open: Final[dict[NodeId, list[OpenKeyspace]]] = {}  # The keyspaces of each node after its last turn.
+        self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}  # The last replica of each node and group.
         self._repeatable: set[str] = set()  # Those of `unbound` that an earlier keyspace has executed.
         self._executed: Final[dict[GroupId, list[Sequence[Change]]]] = {}  # The changes of each entry.
 
@@ -180,8 +185,8 @@ class KeyspaceJudge:
         """Record a newly decided entry of the default group."""
         self._histories[0].add(outcome.changes)
         for notice in outcome.notices:
-            if isinstance(notice, CreateKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
-                name = creation_name(notice.name, not isinstance(notice, CreateKeyspace))
+            if isinstance(notice, CreateKeyspace | CreatePlacedKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
+                name = creation_name(notice.name, isinstance(notice, DeleteKeyspace | DeleteClosedKeyspace))
                 self._world.judge.effects.took_effect(name, f"in entry {self._world.judge.length}")
 
     def observe(self, node: NodeId) -> None:
@@ -189,15 +194,13 @@ class KeyspaceJudge:
         member = self._world.members[node]
         if member.group is None or member.keyspaces is None:
             return
-        before, self._open[node] = self._open.get(node, []), member.keyspaces.open()
-        for opened in self._open[node]:
-            if opened in before:
-                continue
+        for opened in member.keyspaces.open():
             known = opened.keyspace
             if known.number not in self._histories:
                 self._histories[known.number] = KeyspaceHistory(known.name, known.number, self._world.now)
                 self.compactions[known.name].append(member.group.query(ReadFirstRevision(known.name)))
-            for group in [opened.groups[each] for each in known.data]:
+            for group in [each for each in opened.groups.values() if each is not self._observed.get((node, each.id))]:
+                self._observed[node, group.id] = group
                 group.observers.append(partial(self._applied_in_group, self._histories[known.number], group))
 
     def _applied_in_group(self, history: KeyspaceHistory, group: Group, entry: Entry, outcome: Outcome) -> None:

@@ -131,7 +131,7 @@ class Workload(Protocol):
 class StagedWorkload(Protocol):
     """A workload that creates buckets or keyspaces first. This needs a working cluster, so the faults begin later."""
 
-    min_fault_duration: Duration
+    min_fault_duration: Duration  # 0: this run has no stages.
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         """Draw the faults of the run. `tolerated`: the kinds from which other workloads draw."""

@@ -11,14 +11,31 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from ostraka.checkers.history import Type, Value
-from ostraka.database.commands import VERSION_11, CreateKeyspace, Failure, Range, ReadStatus, encode
+from ostraka.database.commands import (
+    VERSION_11,
+    Command,
+    CreateKeyspace,
+    CreatePlacedKeyspace,
+    Failure,
+    Range,
+    ReadStatus,
+    encode,
+)
 from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
-from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
+from ostraka.node.group import Group
+from ostraka.node.host import Host
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.placement.planner import first_nodes
 from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Split, Write
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work
+from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults
+from ostraka.simulation.faults.faults import Fault, Outages
+from ostraka.simulation.faults.link_faults import Lags
+from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.histories import Call, OperationFailed, RecordedWorkload
 from ostraka.simulation.workloads.permission_changes import PermissionChanges
@@ -103,6 +120,7 @@ def change_any_range(coordinator: Coordinator, dice: Dice, keys: Sequence[bytes]
 class ShardedWorkload(RecordedWorkload):
     """The base class of the workloads. The keys are in two groups, between which their ranges move."""
 
+    uses_data_nodes = True
     KEYSPACE = "sharded"
     KEYS: ClassVar[tuple[bytes, ...]]  # The second group begins with the second key. Ranges may be split at each.
 
@@ -110,6 +128,7 @@ class ShardedWorkload(RecordedWorkload):
         if world.consensus.signs:
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         super().__init__(world, dice)
+        self.min_fault_duration = 5 * SECOND if world.scenario.data_nodes else 0  # Repairs take some seconds.
         self._only_reads = False
         self._permissions: Final = PermissionChanges(world, dice)
         self._commits: Final = CommitTimes(world.trace)
@@ -140,10 +159,25 @@ class ShardedWorkload(RecordedWorkload):
         self.served.clear()
         self._over, self._only_reads = False, True
         self._schedule_call(self._new_client())
-        self._world.wait_until(lambda: len(self.served) == len(self._world.nodes), "nodes have answered a read")
+        self._world.wait_until(lambda: len(self.served) == len(self._world.all_nodes), "nodes have answered a read")
         self._over = True
         self._world.wait_until(lambda: not self.under_way(), "reads were answered")
         super().verdict()
+
+    # With data nodes, this is a `registers.StagedWorkload`.
+
+    def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
+        """Draw the faults. Most runs have only a few, since replicas move only while the cluster works."""
+        dice = self._world.dice("faults with data nodes")
+        one_in = (1, 2, 4, 4)[roll(dice, 4)]
+        drawn = draw_faults(self._world.dice, [each for each in (*tolerated, Lags, Outages) if each is not Upgrades])
+        return [each for each in drawn if roll(dice, one_in) == 0]
+
+    def open_buckets(self, node: NodeId, host: Host, group: Group) -> None:
+        """Open none."""
+
+    def set_up(self) -> None:
+        self._world.wait_until(lambda: any(map(self._is_served, self._world.nodes)), "keyspaces were created")
 
     # The keyspace.
 
@@ -165,10 +199,18 @@ class ShardedWorkload(RecordedWorkload):
                 self._world.upgrade_members(VERSION_11)
 
     def _propose_keyspace(self, node: int) -> None:
-        group = self._world.members[node].group
-        if group is not None and group.query(ReadStatus()).cluster_version >= VERSION_11:
-            command = CreateKeyspace(self.KEYSPACE, 2, self.KEYS[1:2], group.meta.members.voters)
-            group.propose(Request(encode(command)), _ignore)
+        """With data nodes, the keyspace has three replicas. Otherwise it has one on every member."""
+        group, keyspaces = self._world.members[node].group, self._world.members[node].keyspaces
+        if group is None or keyspaces is None or group.query(ReadStatus()).cluster_version < VERSION_11:
+            return
+        command: Command = CreateKeyspace(self.KEYSPACE, 2, self.KEYS[1:2], group.meta.members.voters)
+        if self._world.scenario.data_nodes:
+            overview = keyspaces.placer.overview()
+            if len(overview.nodes) < len(self._world.all_nodes):
+                return
+            nodes = tuple(first_nodes(overview, 2, DEFAULT_REPLICAS))
+            command = CreatePlacedKeyspace(self.KEYSPACE, self.KEYS[1:2], DEFAULT_REPLICAS, nodes)
+        group.propose(Request(encode(command)), _ignore)
 
     def _change_ranges(self) -> None:
         """Let any node change a range, until the faults have ended."""
@@ -214,7 +256,7 @@ class ShardedWorkload(RecordedWorkload):
         """Continue the program until it needs the coordinator or returns."""
         keyspace = self._keyspace(call.node)
         program: Any = call.program
-        for node in self._world.nodes:
+        for node in self._world.all_nodes:
             self._commits.observe(self._keyspace(node))
         self._running = call.trace_id
         try:

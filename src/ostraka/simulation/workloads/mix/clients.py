@@ -45,6 +45,7 @@ class Mix(Programs):
         dice = world.dice("mix")
         features = 1 if world.consensus.signs else 1 + roll(dice, 7)  # PBFT has only the default keyspace.
         names = ("one", "two")[: pick(dice, (1, 1, 1, 2))] if features & 2 else ()
+        self.places_replicas: Final = bool(names)
         self._judge: Final = KeyspaceJudge(world)
         self._sharded: Final = [ShardedCalls(world, self._judge, name) for name in names]
         default = [DefaultCalls(world, self._judge, DEFAULT)] if features & 1 else []

@@ -10,7 +10,13 @@ def test_all_of_etcds_paths_exist():
     found = ROUTES
     of_etcd = {path for path in METHODS if not path.startswith(("/grpc.", "/ostraka."))}
     of_etcd.remove("/etcdserverpb.KV/RangeStream")  # etcd serves this method only by gRPC.
-    services = "/ostraka.v1.Keyspaces/", "/ostraka.v1.Transactions/", "/ostraka.v1.Buckets/", "/ostraka.v1.Nodes/", "/ostraka.v1.Monitoring/"
+    services = (
+        "/ostraka.v1.Keyspaces/",
+        "/ostraka.v1.Transactions/",
+        "/ostraka.v1.Buckets/",
+        "/ostraka.v1.Nodes/",
+        "/ostraka.v1.Monitoring/",
+    )
     ours = {path for path in METHODS if path.startswith(services)}
     assert {method.path for method in found.values()} == of_etcd | ours
     assert len(found) == len(of_etcd) + len(ours) + 3  # Three of the Lease service's methods have two paths.

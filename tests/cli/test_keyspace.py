@@ -30,7 +30,7 @@ def test_a_keyspace_is_created_used_and_shown(run: Run) -> None:
     assert run("ls", "--keyspace", "orders") == (0, "a\nz\n")
     assert run("watch", "--keyspace", "orders", "--rev", "1", "--count", "1", "--prefix", "") == (0, "PUT\na\n1\n")
     assert run("del", "--keyspace", "orders", "a") == (0, "1\n")
-    assert run("keyspace", "list") == (0, "name    data groups\norders  3\n")
+    assert run("keyspace", "list") == (0, "name    data groups  replicas\norders  3            3\n")
     code, shown = run("keyspace", "status", "orders")
     assert code == 0
     assert re.sub(r"leader \w+|revision \d+", "X", shown) == (

@@ -59,9 +59,6 @@ class Reconfiguration:
         placement: Placement | None = self._catalog.query(ListPlacements()).groups.get(group.id)
         if placement is None or _is_complete(group, placement):
             return
-        reachable = {self._host.identity.member, *self._host.connected}.intersection(placement.target)
-        if 2 * len(reachable) <= len(placement.target):
-            return  # The group would lose its quorum.
         target = tuple([each.id for each in placement.replicas if each.node in placement.target])
         present = group.engine.status().members
         learners = tuple([each for each in target if each not in present.voters])

@@ -14,7 +14,8 @@ from ostraka.node.placement.overview import UNKNOWN_ROOM, Contact, GroupUsage, N
 from ostraka.transport import wire
 
 MISSED_REPORTS: Final = 5
-"""The number of missed reports after which a node is silent."""
+MISSED_WITHOUT_LINK: Final = 2
+"""The number of missed reports after which a node is silent: with a connection, and without one."""
 
 _UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 
@@ -47,8 +48,9 @@ class Reports:
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
         usage = wire.Usage(DEFAULT_GROUP, *self.space(), led)
         self._received(host.identity.member, usage)
-        for member in sorted(host.connected.intersection(self._catalog.meta.members.everyone())):
-            host.network.send(member, wire.encode(usage))
+        for member in self._catalog.meta.members.everyone():
+            if member != host.identity.member:
+                host.network.send(member, wire.encode(usage))
 
     def forget(self) -> None:
         """Forget all reports, since the nodes have sent none for a good reason."""
@@ -68,7 +70,8 @@ class Reports:
         now = self._host.clock.now()
         heard, usage = self._last.setdefault(node.id, (now, _UNKNOWN))
         is_linked = node.id in self._host.connected or node.id == self._host.identity.member
-        if is_linked and now - heard < MISSED_REPORTS * self._interval:
+        tolerated = MISSED_REPORTS if is_linked else 0 if usage is _UNKNOWN else MISSED_WITHOUT_LINK
+        if now - heard < tolerated * self._interval:
             contact = Contact.ALIVE
         else:
             contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT

@@ -14,9 +14,9 @@ from ostraka.server.services.buckets import Buckets
 from ostraka.server.services.cluster.hashing import Hashing
 from ostraka.server.services.cluster.joining import Joining
 from ostraka.server.services.cluster.maintenance import Maintenance
+from ostraka.server.services.cluster.nodes import NodesService
 from ostraka.server.services.cluster.service import Cluster
 from ostraka.server.services.cluster.snapshot import Snapshots
-from ostraka.server.services.cluster.nodes import NodesService
 from ostraka.server.services.health import Health
 from ostraka.server.services.keyspaces import Keyspaces
 from ostraka.server.services.leases.service import Lease

@@ -17,7 +17,7 @@ from ostraka.node.placement.planner import plan
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
-SETTLING_TIMEOUT: Final[Duration] = 30 * SECOND
+SETTLING_TIMEOUT: Final[Duration] = 15 * SECOND
 
 
 class PlacementJudge:
@@ -66,8 +66,8 @@ class PlacementJudge:
             return "no member leads"
         overview = planner.placer.overview()
         placed = overview.placements.groups
-        if placed and any(each.contact is Contact.SILENT for each in overview.nodes.values()):
-            return f"nodes are silent: {overview.nodes}"
+        if placed and (silent := [node for node, each in overview.nodes.items() if each.contact is Contact.SILENT]):
+            return f"nodes are silent: {silent}"
         if commands := plan(overview):
             return f"the planner wants {commands}"
         usable = [node for node in world.all_nodes if node in overview.nodes and overview.nodes[node].takes_replicas]

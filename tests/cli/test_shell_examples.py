@@ -33,6 +33,7 @@ ELSEWHERE = {
     "docs/keyspaces.md": r"",  # tests/process/test_keyspaces.py
     "docs/mirror.md": r"",  # tests/mirror/test_copier.py
     "docs/protocols/pbft.md": r"",  # tests/process/test_pbft.py
+    "docs/scaling.md": r"",  # tests/process/test_scaling.py
     "docs/simulating.md": r"",  # tests/cli/test_simulate.py
     "docs/tls.md": r"",  # tests/process/test_tls.py
     "docs/users.md": r"etcdctl",  # tests/differential/test_auth_against_etcd.py

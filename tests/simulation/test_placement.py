@@ -1,0 +1,16 @@
+"""Transactions on a placed keyspace, while nodes join, drain and die, and zones are lost."""
+
+import pytest
+
+from ostraka.consensus.multipaxos import MULTIPAXOS
+from ostraka.consensus.raft import RAFT
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.faults.node_changes import NodeChanges
+
+
+@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+def test_all_replicas_are_restored_and_all_movement_ends(consensus):
+    sizes = {"nodes": 3, "data_nodes": 3, "zones": 3, "clients": 1, "calls": 30}
+    world = World(10_012, consensus=consensus, workload="sharded", faults=[NodeChanges], **sizes)
+    world.run()
+    assert world.destroyed and world.counts["an added replica"]

@@ -47,11 +47,11 @@ pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS == "pbft", reaso
 
 
 class Site(AsyncExitStack):
-    """An etcd, and a new Ostraka that accepts only small requests. `old` and `new` are their clients."""
+    """A source, and a new Ostraka that accepts only small requests. `old` and `new` are their clients."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, source=ETCD):
         super().__init__()
-        self.source = self.enter_context(cluster(directory / "old", 1, ETCD, ["--bcrypt-cost", "4"]))
+        self.source = self.enter_context(cluster(directory / "old", 1, source, ["--bcrypt-cost", "4"]))
         self.mirror = self.enter_context(cluster(directory / "new", flags=["--max-request-bytes", "100000"]))
         self.lines = []
 
@@ -197,6 +197,15 @@ async def test_a_compaction_during_the_load_needs_no_second_snapshot(tmp_path, m
         assert (await site.new.get("k")).version == 3
 
 
+async def never(*_):
+    await asyncio.Future()
+
+
+async def lose_reply(send, action):
+    await send(action)
+    raise OutcomeUnknown("lost")
+
+
 def switch_with(copier, fault, max_pause=30):
     """A switch that calls `fault` in place of opening the mirror."""
     send = copier.target.send
@@ -204,7 +213,8 @@ def switch_with(copier, fault, max_pause=30):
     return Switchover(copier, max_pause).run()
 
 
-async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tmp_path):
+@pytest.mark.parametrize("command", [ETCD, SERVE], ids=["etcd", "ostraka"])
+async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tmp_path, command):
     async def only_the_source_writes():
         await site.old.put("k", "v")
         with pytest.raises(Refused, match="is a mirror"):
@@ -222,12 +232,12 @@ async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tm
             await send(action)
         raise refused.value
 
-    async def lose_reply(send, action):
-        await send(action)
-        raise OutcomeUnknown("lost")
-
-    async with Site(tmp_path) as site:
-        for fault, pause, reason in ((lambda *_: asyncio.Future(), 0.5, "max-pause"), (be_replaced, 30, "not made")):
+    async with Site(tmp_path, command) as site:
+        interrupted = asyncio.create_task(switch_with(site.copier(), lambda *_: interrupted.cancel() and never()))
+        with pytest.raises(asyncio.CancelledError):
+            await interrupted
+        await only_the_source_writes()
+        for fault, pause, reason in ((never, 0.5, "max-pause"), (be_replaced, 30, "not made")):
             with pytest.raises(NotExecuted, match=reason):
                 await switch_with(site.copier(), fault, pause)
             await only_the_source_writes()
@@ -284,7 +294,9 @@ def test_each_side_has_its_own_certificates(tmp_path):
             context.load_cert_chain(cert, key)
             names = (f"cert-file={cert}", f"key-file={key}", f"trusted-ca-file={ca}", "client-cert-auth")
             flags = [f"--{side}{name}" for side in ("", "peer-") for name in names]
-            made = started.enter_context(Cluster(tmp_path / option, 1, command=command, flags=flags, tls=context))
+            made = started.enter_context(
+                Cluster(tmp_path / option, 1, consensus="raft", command=command, flags=flags, tls=context)
+            )
             made.start()
             words += [option, *made.endpoints, f"{prefix}cacert", ca, f"{prefix}cert", cert, f"{prefix}key", key]
         assert main(words) == 0

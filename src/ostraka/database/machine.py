@@ -386,9 +386,7 @@ class Database:
                 leases = self._leases
                 return lease.LeaseCounts(len(leases), leases.granted, leases.renewed, leases.revoked)
             case ListDueLeases():
-                if self._alarms.has(AlarmKind.CORRUPT):  # Then no lease ends.
-                    return DueLeaseList((), False, len(self._leases))
-                return DueLeaseList(*self._leases.due(query.now, query.limit), len(self._leases))
+                return self._due_leases(query)
             case _:
                 raise TypeError(f"not a query of the database: {query!r}")
 
@@ -491,6 +489,11 @@ class Database:
             self._is_full(),
             tuple(sorted({*self._alarms.raised, *((AlarmKind.NOSPACE, each) for each in state.full_members)})),
         )
+
+    def _due_leases(self, query: ListDueLeases) -> DueLeaseList:
+        if self._alarms.has(AlarmKind.CORRUPT):  # Then no lease ends.
+            return DueLeaseList((), False, len(self._leases))
+        return DueLeaseList(*self._leases.due(query.now, query.limit), len(self._leases))
 
     def _history(self, query: ReadHistory) -> HistoryPage:
         state = self._state

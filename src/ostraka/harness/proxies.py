@@ -27,6 +27,7 @@ from ostraka.transport.tcp import FRAME_HEADER
 SLOW_DELAY = 0.05
 """Seconds by which a proxy delays the bytes of a slow node."""
 CHECK_INTERVAL = 0.02  # Seconds between checks of a cut link.
+_REPORT = wire.encode(wire.Report(0, b""))[:2]  # The beginning of a report for operators, which no protocol needs.
 
 Link = tuple[MemberProcess, MemberProcess]
 """One direction between two nodes: (sender, receiver)."""
@@ -70,7 +71,7 @@ class Proxied(Cluster):
     ) -> None:
         """Raises ClusterFailed, PortTaken: see `Cluster`."""
         self.passed_bytes = 0
-        """The number of bytes that the members have received from one another."""
+        """The number of bytes that the members have received from one another, without reports for operators."""
         self._cut: set[tuple[str, str]] = set()
         self.on_data: OnFrames | None = None
         self._slow: set[str] = set()
@@ -224,12 +225,13 @@ class Proxied(Cluster):
                 delivered = None
                 received += data if is_recorded else b""
                 frames = take_frames(received)
+                reports = [frame for frame in frames if frame.startswith(_REPORT)]
                 if self.on_data is not None and is_recorded:
-                    delivered = self.on_data(*link, frames)
+                    delivered = self.on_data(*link, [frame for frame in frames if frame not in reports])
                 await self._until_open(link)
                 if link[0] in self._slow:
                     await asyncio.sleep(SLOW_DELAY)
-                self.passed_bytes += len(data)
+                self.passed_bytes += len(data) - sum(FRAME_HEADER.size + len(frame) for frame in reports)
                 writer.write(data)
                 await writer.drain()
                 if delivered is not None:

@@ -38,7 +38,6 @@ from ostraka.simulation.judges.rules import failed_line, rule_of, violated_rule
 from ostraka.simulation.tools import trace
 from ostraka.simulation.tools.trace_formats import FORMATS
 from ostraka.translation import operations
-from ostraka.transport import wire
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
@@ -278,8 +277,6 @@ class Recorder:
                 content = self._trace.content_of(frame)
             except msgspec.DecodeError:
                 continue  # The answer of the handshake.
-            if isinstance(content, wire.Report):
-                continue  # It is no part of the protocol.
             text = self._numbered(trace.fields_of(content).encode()).decode()
             self._frames += 1  # Only the thread of the proxies calls this.
             sent.append((self._frames, number(sender), number(to), type(content).__name__))

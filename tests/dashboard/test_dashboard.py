@@ -178,7 +178,8 @@ def test_a_hot_range_is_named(base: str, browser: Browser) -> None:
     browser.open(f"{base}#/keyspaces", ["last key"])
     for reads, is_hot in (([10, 900], True), ([700, 900], False), ([0, 9], False)):
         loads = [Load("orders", key, each, 0, 2) for key, each in zip((b"", b"m"), reads, strict=True)]
-        browser.evaluate(f"monitoring.set('loads', {{ dueAt: Infinity, data: {msgspec.json.encode(loads).decode()} }})")
+        data = msgspec.json.encode(loads).decode()
+        browser.evaluate(f"monitoring.set('monitoring/loads', {{ dueAt: Infinity, data: {data} }})")
         text = browser.evaluate("keyspaces().then((parts) => [parts[1].textContent, JSON.stringify(hotRanges())])")
         assert ("99 % hot" in text[0]) == ("the range from “m”" in text[1]) == is_hot
 
@@ -328,6 +329,7 @@ def test_users_who_may_only_read_see_everything_and_change_nothing(base: str, br
         browser.type("\r", "ada", "\t", "x", "\r")
         until(lambda: "Mean latency" in browser.evaluate("document.body.innerText"), "ada has logged in")
         browser.open(f"{base}#/events", ["You have no permission for this."])
+        assert "shoes" not in browser.open(f"{base}#/keys@orders/", ["no keys that you may read"])
         refusal = "You have no permission to change this key."
         browser.open(f"{base}#/key/{quote('/app/limits', safe='')}", ["data of members differ", "History", refusal])
         assert browser.evaluate("document.querySelectorAll('textarea').length") == 0

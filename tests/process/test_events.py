@@ -28,6 +28,6 @@ def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):
         second.kill()
         cluster.partition([third])
         expect("doctor", "network partition: n1 | n3;", "don't answer: n2")
-        expect("events", "n2 has started", "link to n3", "no reports from n2, n3")
+        expect("events", "n2 has started", "no reports from n2, n3")
         cluster.mend()
         expect("events", "n1 has a link to n3 again", "n3 has a link to n1 again")

@@ -254,7 +254,7 @@ def network_findings(list_nodes: Callable[[], list[NodeStatus]], access: Access)
             nodes = list_nodes()
         except OstrakaError:  # etcd and earlier releases don't report their links.
             return []
-        unheard = [each for each in nodes if each.health is None and each.url]
+        unheard = [each for each in nodes if each.health is None]
         with ThreadPoolExecutor(MAX_ASKED) as threads:
             for node, health in zip(unheard, threads.map(partial(ask_for_health, access), unheard), strict=True):
                 node.health = health
@@ -265,6 +265,8 @@ def network_findings(list_nodes: Callable[[], list[NodeStatus]], access: Access)
 
 def ask_for_health(access: Access, node: NodeStatus) -> Health | None:
     """The health of a node from its port for clients; None if it does not answer there."""
+    if not node.url:
+        return None
     with contextlib.suppress(OstrakaError, OSError, http.client.HTTPException, ValueError):
         tls = access.tls() if parse_endpoint(node.url).tls else None
         return read_health(node, fetch(node.url, "/metrics", access.timeout, tls))

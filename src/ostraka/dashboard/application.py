@@ -184,7 +184,7 @@ class Dashboard:
                 self._answers.pop(node.id, None)
                 continue
             node.health = self._answers.get(node.id)
-            if node.url and node.id not in self._asking:
+            if node.name and node.id not in self._asking:
                 self._asking.add(node.id)
                 asked = loop.run_in_executor(self._threads, ask_for_health, self._access, node)
                 asked.add_done_callback(partial(self._answered, node.id))

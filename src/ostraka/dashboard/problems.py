@@ -40,7 +40,7 @@ class Problems:
             found.append(Finding(names(down), "down, or unreachable at all its ports", do))
         alone = names(each for each in nodes if each.is_member and each.health and not each.health.has_leader)
         if self._lasts("alone", alone, now) and not reason:
-            found.append(Finding(alone, "no leader is known there; clients of the other members can write", ""))
+            found.append(Finding(alone, "no leader is known there, so clients must use other members", ""))
         return [*found, *_of_nodes(nodes, alive)]
 
     def _lasts(self, symptom: str, text: str, now: float) -> bool:

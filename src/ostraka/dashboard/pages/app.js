@@ -2,7 +2,7 @@
 
 const VIEWS = { "": cluster, events: eventsView, keys, key, difference: compared, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
 const TABS = { key: "keys", difference: "keys", bucket: "buckets" }; // The tabs of the views that have none of their own.
-const MONITORED = ["", "events", "keyspaces"]; // Views with data of the Monitoring service.
+const MONITORED = ["", "events", "keyspaces"]; // Views with data from `monitored`.
 const OF_KEYS = ["keys", "key", "difference", "locks", "queues", "registries"]; // Views that change only if keys change.
 const view = document.getElementById("view");
 const dialog = document.getElementById("login");

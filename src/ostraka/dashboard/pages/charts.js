@@ -71,7 +71,7 @@ function chart([title, field, format, least], series, marked, { from, to, step }
 }
 
 function charts() {
-  const known = monitored("samples");
+  const known = monitored("monitoring/samples");
   const all = Object.values(known.data ?? {}).flat().sort((a, b) => a.time - b.time);
   const choice = (seconds, text) =>
     element("button", { "aria-pressed": String(seconds === chartSpan), onclick: () => { chartSpan = seconds; draw(true); } }, text);
@@ -85,7 +85,7 @@ function charts() {
   const isShown = ({ time }) => time >= from && time <= to;
   const series = Object.keys(known.data).sort().map((name) => [name, known.data[name].filter(isShown)]).filter(([, samples]) => samples.length);
   const marked = new Map(); // The events by their place on the axis.
-  for (const each of (monitored("events").data ?? []).filter(isShown)) {
+  for (const each of (monitored("monitoring/events").data ?? []).filter(isShown)) {
     const x = `${Math.round(100 * (each.time - from) / (to - from))}%`;
     marked.set(x, [...marked.get(x) ?? [], each]);
   }

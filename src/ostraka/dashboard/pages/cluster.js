@@ -24,7 +24,7 @@ async function cluster(_, now) {
   const leader = leaderOf(now);
   const members = now.members.filter((each) => each.is_member).length;
   const size = counted(members, "member") + (members < now.members.length ? ` and ${counted(now.members.length - members, "data node")}` : "");
-  const known = monitored("events");
+  const known = monitored("monitoring/events");
   return [
     heading(leader ? `${name(leader)} leads ${size}` : size, leader?.health && `term ${leader.health.term} · `, `revision ${newest()}`),
     element("div", { class: "nodes" }, picture(now), nodeTable(now)),

@@ -9,14 +9,14 @@ const MIN_SIZE_AGE = 10_000; // Milliseconds before a range is measured again.
 const firstKey = (key) => shown(fromBase64(key)) || "first key";
 const keyRange = ({ key, range_end }) => `${firstKey(key)} … ${shown(fromBase64(range_end)) || "last key"}`;
 const operations = (load) => (load ? load.reads + load.writes : 0);
-const loadsOf = (keyspace) => (monitored("loads").data ?? []).filter((each) => each.keyspace === keyspace);
+const loadsOf = (keyspace) => (monitored("monitoring/loads").data ?? []).filter((each) => each.keyspace === keyspace);
 const totalLoad = (keyspace) => loadsOf(keyspace).reduce((sum, each) => sum + operations(each), 0);
 
 const isHot = (load) => operations(load) >= MIN_HOT_RATE && load.ranges > 1
   && operations(load) >= HOT_FACTOR * (totalLoad(load.keyspace) - operations(load)) / (load.ranges - 1);
 
 // The hot ranges as problems.
-const hotRanges = () => (monitored("loads").data ?? []).filter(isHot).map((each) => ({
+const hotRanges = () => (monitored("monitoring/loads").data ?? []).filter(isHot).map((each) => ({
   where: "cluster",
   what: `hot range: in the keyspace ${each.keyspace}, the range from “${shortened(firstKey(each.key))}” gets much more load than the others`,
   do: "see Keyspaces; split the range and move a part with `ostraka keyspace`, or spread the popular keys",
@@ -67,6 +67,15 @@ function rangeTable(keyspace, ranges) {
   ], ranges, "", "cards ranges");
 }
 
+// The nodes with the replicas of a group, and the reason for their moves.
+function replicasOf(group, member) {
+  const { data } = monitored("nodes/list");
+  const { nodes, joining = [], leaving = [], reason } = data?.groups?.find((each) => each.id === group.id) ?? {};
+  if (!nodes) return data && "all members";
+  const names = nodes.map((id) => member(id) + (joining.includes(id) ? " (joins)" : leaving.includes(id) ? " (leaves)" : ""));
+  return [names.sort().join(", "), reason && element("div", { class: "faint" }, reason)];
+}
+
 // The transactions that hold locks. Normally they last for milliseconds.
 function transactions(groups, member) {
   const found = new Map();
@@ -99,6 +108,7 @@ async function keyspaces(_, overview) {
       table([
         ["Group", (each) => [each.id, each.ledger && element("span", { class: "faint" }, " · ledger")]],
         ["Leader", (each) => (each.leader ? member(each.leader) : element("span", { class: "doubt" }, "unknown"))],
+        ["Replicas", (each) => replicasOf(each, member)],
         ["Ranges", (each) => ranges.filter((range) => range.group === each.id).length, true],
       ], groups, ""),
       ...transactions(groups, member),

@@ -1,4 +1,4 @@
-// The data of the Monitoring service, and the time line of events. No view waits for this data.
+// The data that the page follows in the background, and the time line of events. No view waits for this data.
 
 const REFRESH_INTERVAL = 5000; // Milliseconds: the time between two samples.
 const MAX_SHOWN_EVENTS = 300;
@@ -11,7 +11,7 @@ function monitored(method) {
   const known = monitoring.get(method);
   if (performance.now() >= known.dueAt) {
     known.dueAt = Infinity;
-    call(`monitoring/${method}`).catch((error) => ({ error: error.message })).then(({ json, error }) => {
+    call(method).then((reply) => ({ json: reply.json ?? JSON.stringify(reply) })).catch((error) => ({ error: error.message })).then(({ json, error }) => {
       known.dueAt = performance.now() + REFRESH_INTERVAL;
       if (json === known.json && error === known.error) return;
       Object.assign(known, { json, error, data: json && JSON.parse(json) });
@@ -37,7 +37,7 @@ function timeLine(found, limit) {
 }
 
 function eventsView(kind) {
-  const known = monitored("events");
+  const known = monitored("monitoring/events");
   const title = heading("Events", `${Intl.DateTimeFormat().resolvedOptions().timeZone} time`);
   if (!known.data) return [title, missing(known)];
   const kinds = ["", ...new Set(known.data.map((each) => each.kind))].sort();

@@ -20,7 +20,9 @@ function leaderOf({ members, leader, unanswered }) {
 function stateOf(node, now) {
   const isHeard = now.members.some((each) => each.health?.links[node.id]);
   if (!node.health && !isHeard) return !node.name ? ["not started", "absent"] : now.unanswered.includes(node.id) ? ["down", "down"] : ["silent", "absent"];
-  if (node === leaderOf(now)) return ["leader", "leader"];
+  const leader = leaderOf(now);
+  if (node === leader) return ["leader", "leader"];
+  if (leader && linkWorks(node, leader) === false) return ["cut off", "troubled"];
   if (!isHeard && now.members.some((each) => each.health && linkWorks(node, each) === false)) return ["cut off", "troubled"];
   if (node.is_member && node.health?.has_leader === false) return ["no leader", "troubled"];
   return [node.votes ? "follower" : node.is_member ? "learner" : "data node", ""];
@@ -40,7 +42,7 @@ function zoneArc(zone, number, radius, from, to) {
 function picture(now) {
   const nodes = [...now.members].sort((a, b) => a.zone.localeCompare(b.zone));
   const isLabelled = nodes.length <= MAX_LABELLED;
-  const radius = nodes.length < 2 ? 0 : isLabelled ? Math.max(105, 13.5 * nodes.length) : 150;
+  const radius = nodes.length < 2 ? 0 : isLabelled ? Math.max(105, 15 * nodes.length) : 150;
   const places = nodes.map((_, place) => onCircle(radius, place / nodes.length));
   const states = nodes.map((each) => stateOf(each, now));
   const links = nodes.flatMap((one, a) => nodes.slice(0, a).map((other, b) => {

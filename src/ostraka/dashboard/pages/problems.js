@@ -3,13 +3,16 @@
 const MAX_BRIEF = 3; // Maximum number of problems above a view. The view of the cluster shows all.
 
 const name = (node) => node.name || node.id;
-const sentence = (text) => text.replace(/^./, (first) => first.toUpperCase());
+const sentence = (text) => text.replace(/^[a-z](?=[a-z]*[ :])/, (first) => first.toUpperCase());
 
 // All problems, outages first. Nodes with the same problem are together.
-function problems({ members, problems: present = [], findings }) {
+function problems({ members, unanswered, problems: present = [], findings }) {
   const place = (where) => members.filter((each) => each.url === where).map(name)[0] ?? where;
   const found = new Map();
-  for (const each of [...present, ...findings ?? [], ...hotRanges()])
+  // A group only seems to lack its quorum if all nodes run, and some are cut off from this member.
+  const ofReplicas = (monitored("nodes/list").data?.findings ?? []).map(({ what, advice, outage = false }) =>
+    ({ where: "cluster", what, do: advice, is_outage: outage && unanswered.length > 0 }));
+  for (const each of [...present, ...ofReplicas, ...findings ?? [], ...hotRanges()])
     found.set(each.what, { ...each, places: [...found.get(each.what)?.places ?? [], place(each.where)] });
   return [...found.values()].sort((a, b) => b.is_outage - a.is_outage);
 }
@@ -30,8 +33,8 @@ function showProblems(overview, isLost) {
     isBrief && found.length > 0 && link(found.length > MAX_BRIEF ? `All ${found.length} problems, and what to do` : "What to do", ""));
   const place = document.getElementById("problems");
   if (place.textContent !== content.textContent) place.replaceChildren(content); // Otherwise screen readers repeat it.
-  const isSettled = overview.members.length && overview.members.every(({ health, is_member }) =>
-    health && (health.has_leader || !is_member) && Object.values(health.links).every(Boolean));
+  const isSettled = overview.members.length && overview.members.every(({ id, health, is_member }) =>
+    (health ? (health.has_leader || !is_member) && Object.values(health.links).every(Boolean) : overview.members.some((each) => each.health?.links[id])));
   const health = document.getElementById("health");
   [health.className, health.textContent] = isLost ? ["faint", "No connection"] : found[0]?.is_outage ? ["bad", "Outage"]
     : found.length ? ["doubt", counted(found.length, "warning")] : isSettled ? ["good", "Healthy"] : ["faint", "Checking…"];

@@ -11,6 +11,7 @@ from collections.abc import Collection
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from ostraka.model.ids import DEFAULT_GROUP, NodeId
 from ostraka.server.monitoring.records import Report
@@ -20,6 +21,11 @@ from ostraka.transport.tcp import TcpNetwork
 
 MAX_SILENT_TICKS: Final = 4  # Ticks and not seconds, so that a node does not blame others for its own pause.
 
+_CHANGES: Final = {  # By the former and the present state of a link.
+    (None, False): "{} has no link to {}",
+    (True, False): "{} has lost its link to {}",
+    (False, True): "{} has a link to {} again",
+}
 _decode: Final = msgspec.msgpack.Decoder(Report).decode
 
 
@@ -50,23 +56,23 @@ class Peers:
         for peer in peers:
             is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
             self._silent[peer] = 0 if is_heard else self._silent[peer] + 1
-            if is_heard or self._silent[peer] >= MAX_SILENT_TICKS:
-                self._set(peer, is_heard)
+        heard = {peer: not ticks for peer, ticks in self._silent.items() if not 0 < ticks < MAX_SILENT_TICKS}
+        self._update(heard)
         self.check_connections()
 
     def check_connections(self) -> None:
         """Record the loss of each link whose connection has ended."""
-        for peer in sorted(self.links.keys() - self._member.host.connected):
-            self._set(peer, False)
+        self._update(dict.fromkeys(self.links.keys() - self._member.host.connected, False))
 
-    def _set(self, peer: NodeId, works: bool) -> None:
+    def _update(self, links: dict[NodeId, bool]) -> None:
+        """Equal changes are one event. Otherwise a partition would cause one for each pair of nodes."""
         timeline = self._member.host.timeline
-        if works != self.links.get(peer, True):
-            own, other = timeline.name(self._member.id), timeline.name(peer)
-            text = f"{own} has a link to {other} again" if works else f"{own} has lost its link to {other}"
-            timeline.record("link", text if peer in self.links else f"{own} has no link to {other}", not works)
-        self.links[peer] = works
-        if not works:
+        for (before, now), text in _CHANGES.items():
+            peers = [peer for peer, works in links.items() if works == now and self.links.get(peer) == before]
+            if names := ", ".join(sorted(map(timeline.name, peers))):
+                timeline.record("link", text.format(timeline.name(self._member.id), names), not now)
+        self.links.update(links)
+        for peer in [peer for peer, works in links.items() if not works]:
             self._forget_present(peer)
 
     def _forget_present(self, peer: NodeId) -> None:
@@ -76,11 +82,12 @@ class Peers:
     def send(self, news: Report) -> None:
         """Send the news to the members, or the whole record to those that may have missed a report.
 
-        Data nodes get only the health of members, so that the reported bytes don't grow with the square of the nodes.
+        Data nodes get only the health, and from each other without the links, whose number grows with the cluster.
         """
         member, network = self._member, self._network
         members, own = member.group.meta.members.everyone(), member.records.of[member.id]
-        usual, brief = _frame(news), _frame(Report(news.health if member.id in members else None))
+        health = news.health if member.id in members or news.health is None else replace(news.health, links={})
+        usual, brief = _frame(news), _frame(Report(health))
         before, self._losses = self._losses, {}
         for peer in network.reporting_peers():
             if peer not in members:

@@ -9,7 +9,13 @@ from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Sample
 from ostraka.node.metrics import Histogram
 from ostraka.server.rpc.member import Member
 
-UNCOUNTED: Final = ("/etcdserverpb.Maintenance/", "/etcdserverpb.Cluster/", "/ostraka.v1.Monitoring/", "/grpc.")
+UNCOUNTED: Final = (
+    "/etcdserverpb.Maintenance/",
+    "/etcdserverpb.Cluster/",
+    "/ostraka.v1.Monitoring/",
+    "/ostraka.v1.Nodes/",
+    "/grpc.",
+)
 """Services for operators and their tools."""
 UNTIMED: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Methods that wait for other clients."""

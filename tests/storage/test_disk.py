@@ -213,7 +213,7 @@ def test_zeros_are_written_in_advance(disk: ThreadDisk) -> None:
     disk.flush_dir("name")
     file.append(b"x" * 10)
     file.flush("data")
-    assert disk.read("a") == b"x" * 10 + bytes(1 << 20)
+    assert disk.read("a") == b"x" * 10 + bytes(256 << 10)
     file.append(b"y" * (2 << 20))
     file.flush("data")
     assert disk.read("a") == b"x" * 10 + b"y" * (2 << 20), "no zeros after a large write"

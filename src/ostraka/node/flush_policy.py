@@ -26,6 +26,18 @@ class FlushPolicy(msgspec.Struct, frozen=True):
     chunk_bytes: int = 256 << 10  # Size of one piece of a snapshot.
 
 
+def staggered_policy(chance: float) -> FlushPolicy:
+    """The policy for a normal volume. `chance`: a random number between 0 and 1.
+
+    All members apply the same requests. With equal limits they would flush together, and no quorum would be quick.
+    """
+    normal = FlushPolicy()
+    return FlushPolicy(
+        flush_bytes=int(normal.flush_bytes * (0.75 + chance / 2)),
+        flush_interval=int(normal.flush_interval * (0.8 + chance / 5)),
+    )
+
+
 def small_volume_policy(scale: float) -> FlushPolicy:
     """The policy for a small volume, with smaller sizes and more frequent checks."""
     normal = FlushPolicy()

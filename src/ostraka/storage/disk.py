@@ -152,7 +152,7 @@ STALLED: Final = 4 * QUICK
 """Maximum duration in seconds that one sync adds to the average, so that a single stall has little effect on it."""
 MAX_QUICK_BYTES: Final = 1 << 20
 """Maximum size of a write that the event loop syncs itself. On a busy disk, a larger one could delay heartbeats."""
-_AHEAD: Final = 1 << 20  # Bytes of zeros that are written in advance at a time. Such a sync takes a millisecond longer.
+_AHEAD: Final = 256 << 10  # Bytes of zeros that are written in advance at a time. A sync waits for them.
 _ZEROS: Final = memoryview(bytes(_AHEAD))  # Slicing a memoryview copies nothing.
 _LARGE_WRITE: Final = 128 << 10  # Bytes. No zeros follow writes from this size on: they would double the cost.
 _MAX_PADDED_WRITE: Final = 1 << 20  # Bytes. Padding copies the data. Above this size, it costs more than it saves.

@@ -47,7 +47,7 @@ from ostraka.node.catalog.directory import CatalogDirectory, Directory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
 from ostraka.node.catalog.registration import NodeRegistration
-from ostraka.node.flush_policy import small_volume_policy
+from ostraka.node.flush_policy import small_volume_policy, staggered_policy
 from ostraka.node.group import Group
 from ostraka.node.handover import Handover
 from ostraka.node.host import Host
@@ -349,7 +349,7 @@ class Server:
             dice=random.Random(self._dice.getrandbits(64)),
             addresses=self._addresses,
             metrics=self._metrics,
-            upkeep=small_volume_policy(self._scale) if self._scale < 1 else None,
+            upkeep=small_volume_policy(self._scale) if self._scale < 1 else staggered_policy(self._dice.random()),
             signer=signer,
             largest_row=self.config.max_request_bytes,
             call_last=self.clock.call_last,

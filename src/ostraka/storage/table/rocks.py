@@ -18,6 +18,7 @@ from ostraka.storage.table.families import Families
 from ostraka.storage.table.live_data import LiveData
 from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.storage.table.table import Compacted
+from ostraka.storage.table.writeback import Writeback
 
 MEMTABLE_BYTES: Final = 64 << 20
 """Unflushed data in memory above which RocksDB flushes by itself, unless the disk is small."""
@@ -74,6 +75,7 @@ class Compactor:
         self._memtable: Final = memtable
         self._worker: Final = ThreadPoolExecutor(1, "ostraka-compact")
         self.live_data: Final = LiveData(families, self._version, self._worker.submit)
+        self.writeback: Final = Writeback(path)
         self._waiting: list[Compacted] = []  # Callbacks of the present compaction.
         self._next: list[Compacted] = []  # Callbacks of the next one, for rows deleted during the present one.
         self._closing = False
@@ -136,6 +138,7 @@ class Compactor:
         self._closing = self.live_data.closing = True
         self._families.common.cancel_all_background(False)
         self._worker.shutdown()
+        self.writeback.close()
 
     def _begin(self, waiting: list[Compacted]) -> None:
         """Begin a compaction for these callbacks. Raises Overloaded if the disk has no room."""
@@ -144,6 +147,7 @@ class Compactor:
             needed = min(needed, MEMTABLES_PER_COMPACTION * self._memtable + self.backlog())
         self._require_room(needed)
         self._waiting = waiting
+        self.writeback.expect_files()
         self._worker.submit(self._rewrite)
 
     def _require_room(self, needed: int) -> None:

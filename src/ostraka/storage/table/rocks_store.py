@@ -201,6 +201,7 @@ class RocksStore(RocksReader):
         return self._mark + key
 
     def flush(self, done: Flushed) -> None:
+        self._rewriting.writeback.expect_files()
         self._flusher.submit(self._flush, done)
 
     def pin(self, prefix: bytes) -> Pinned:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Sequence
 from typing import Any
 
@@ -55,7 +56,10 @@ class RecordingSink:
         assert isinstance(watcher, RecordedWatcher), watcher
         if self.full:
             return None
-        events = tuple(event_of(change, watcher.filter.prev_kv) for change in watcher.filter.select(batch.changes))
+        changes = watcher.filter.select(batch.changes)
+        if batch.long is not None:
+            changes = map(pickle.loads, batch.long.events[watcher.filter])
+        events = tuple(event_of(change, watcher.filter.prev_kv) for change in changes)
         if events:
             self.room -= 1
             self.deliveries += 1
@@ -102,6 +106,9 @@ class WatchedDatabase(LocalDatabase):
     def previous_value(self, key: bytes, revision: int) -> c.KeyValue | None:
         found = self.database.read(c.Range(key, revision=revision - 1), self.table)
         return found.kvs[0] if isinstance(found, c.RangeDone) and found.kvs else None
+
+    def pack(self, changes, event_filter):
+        return [pickle.dumps(change) for change in event_filter.select(changes)]
 
     def watch(self, request: Request, sink: RecordingSink | None = None) -> RecordedWatcher:
         watcher = RecordedWatcher(request, self.watchers.revision, sink or RecordingSink())

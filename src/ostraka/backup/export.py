@@ -15,6 +15,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from hashlib import sha256
+from heapq import merge
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,7 +28,9 @@ from ostraka.backup.users import auth_rows, role_rows, user_rows
 from ostraka.database import lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import KeyValue
+from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
+from ostraka.database.rows.table import MvccTable
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP
@@ -42,7 +45,7 @@ class MemberState(NamedTuple):
 
     applied: SnapshotMeta
     database: DatabaseState
-    table: Table  # Its rows `c` may be outdated: see `storage.table.table`. A backup doesn't need them.
+    table: Table  # Its rows `c` may be outdated, unless it has hidden keys. Only then a backup needs them.
 
 
 def read_state(directory: Path) -> MemberState:
@@ -50,6 +53,8 @@ def read_state(directory: Path) -> MemberState:
     store = ReadOnlyStore(directory)
     descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
     table = store.table(descriptor.prefix(DEFAULT_GROUP))
+    if Deletions(TrackedTable(table)).pending:
+        table = MvccTable(store, descriptor.prefix(DEFAULT_GROUP))
     applied = table.get(APPLIED)
     if applied is None:
         raise StorageError(f"the table in {directory} is empty: this member has no data yet; ask another member")
@@ -89,9 +94,9 @@ def _buckets(state: MemberState) -> Buckets:
     )
 
 
-def _changes(table: TableView) -> Iterator[Row]:
+def _changes(table: Table) -> Iterator[Row]:
     """The history of all keys. Its rows are in the same order in both formats."""
-    for name, row in table.scan(b"h", b"i"):
+    for name, row in merge(table.scan(b"h", b"i"), Deletions(TrackedTable(table)).missing_history()):
         yield change_row(name[1:], mvcc.decode_pair(row))
 
 

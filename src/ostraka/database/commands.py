@@ -8,7 +8,7 @@ version allows it. Tests compare the encoded bytes with stored ones.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -248,7 +248,7 @@ class Compact(Command, frozen=True, tag=8):
 
 
 class Sweep(Command, frozen=True, tag=9):
-    """Remove another part of the compacted rows. Clients that wait for the end of a compaction cause these commands."""
+    """Remove another part of the compacted rows, and of the hidden keys of large deletions."""
 
 
 class LeaseGrant(Command, frozen=True, tag=10):
@@ -718,6 +718,10 @@ class ReadHistory(msgspec.Struct, frozen=True, gc=False):
     max_bytes: int
 
 
+class ListDeletions(msgspec.Struct, frozen=True, gc=False):
+    """Read the deletions that have hidden keys. Answer: a tuple of `Deletion`."""
+
+
 class ReadCurrent(msgspec.Struct, frozen=True, gc=False):
     """Read these keys' current rows. Answer: the store's revision, and the result of `mvcc.rows_of`."""
 
@@ -863,6 +867,17 @@ Response = PutDone | RangeDone | DeleteDone | TxnDone
 """The result of a transaction's operation."""
 
 
+class Deleting(Reply, frozen=True, tag=120):
+    """The result of a command with large deletions, whose hidden keys are not counted yet.
+
+    It is also a query. Answer: the complete result, a `Failure`, or itself while keys are hidden.
+    """
+
+    revision: int
+    partial: Response
+    numbers: tuple[int, ...]  # See `Deletion.number`.
+
+
 class CommitDone(Reply, frozen=True, tag=81):
     """The result of a `CommitTransaction`. `revision`: the store's after the commit."""
 
@@ -876,7 +891,7 @@ class CompactDone(Reply, frozen=True, tag=7):
 
 
 class SweepDone(Reply, frozen=True, tag=8):
-    """The result of a `Sweep`. `more`: compacted rows remain."""
+    """The result of a `Sweep`. `more`: compacted rows or hidden keys remain."""
 
     revision: int
     more: bool
@@ -980,13 +995,35 @@ class HistoryPage(msgspec.Struct, frozen=True, gc=False):
     compact_revision: int  # Older changes are compacted; -1: no compaction yet.
 
 
+class RevisionInParts(HistoryPage, frozen=True):
+    """A page with only the revision `upto`. Its changes are in `parts`, as of the page's creation."""
+
+    parts: Iterator[list[Change]]
+    deletions: Sequence[Deletion]  # The changes of their hidden keys are missing.
+
+
+class Deletion(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A large deletion: see `database.deletions`. It hides the keys from `start` to `stop` that are older than it."""
+
+    revision: int
+    number: int  # Its position among the `DeleteRange`s that its command has executed.
+    start: bytes
+    stop: bytes
+    lease: int = 0  # It hides only the keys of this lease; 0: all.
+    removed: int = 0  # The number of keys that were hidden, and are removed now.
+
+    def overlaps(self, start: bytes, stop: bytes | None) -> bool:
+        """True if it may hide keys between these two. None as `stop` means no end."""
+        return start < self.stop and (stop is None or self.start < stop)
+
+
 class DatabaseStatus(msgspec.Struct, frozen=True, gc=False):
     """The answer to `ReadStatus`. `compact_revision`: reads below it are refused; -1 before the first compaction."""
 
     revision: int
     compact_revision: int
     cluster_version: int
-    is_sweeping: bool = False  # Compacted rows are still being removed.
+    is_sweeping: bool = False  # Compacted rows or hidden keys are still being removed.
     full_members: tuple[int, ...] = ()  # The members that have reported that they have no disk space left.
     puts_refused: bool = False  # Enough members are full that puts are refused.
     alarms: tuple[tuple[int, int], ...] = ()  # (kind, member) of all alarms, including those of full members.
@@ -1051,6 +1088,7 @@ decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(
     | Done
     | SessionBegun
     | CommitDone
+    | Deleting
     | CompactDone
     | SweepDone
     | AuthDone

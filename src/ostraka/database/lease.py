@@ -26,7 +26,7 @@ from ostraka.database import error_messages
 from ostraka.database.commands import Failure, LeaseId
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import SECOND, ClusterTime
-from ostraka.model.machine import Table
+from ostraka.model.machine import Table, TableView
 
 MAX_TTL: Final = 9_000_000_000
 """The longest TTL in seconds, as in etcd. It keeps deadlines, in nanoseconds, below 2^63."""
@@ -87,18 +87,16 @@ def move_key(table: Table, key: bytes, old: LeaseId, new: LeaseId) -> None:
         table.put(_attachment_prefix(new) + key, b"")
 
 
-def attached_keys(table: Table, lease: LeaseId) -> Iterator[bytes]:
-    """The keys attached to this lease, in their order."""
+def attached_keys(table: TableView, lease: LeaseId, first: bytes = b"", reverse: bool = False) -> Iterator[bytes]:
+    """The keys from `first` on that are attached to this lease, in their order."""
     start = _attachment_prefix(lease)
-    for key, _ in table.scan(start, _attachments_end(start)):
+    for key, _ in table.scan(start + first, _attachments_end(start), reverse):
         yield key[len(start) :]
 
 
 def next_attached_key(table: Table, lease: LeaseId, key: bytes) -> bytes | None:
     """The first key from this one on that is attached to this lease, or None."""
-    start = _attachment_prefix(lease)
-    found = next(iter(table.scan(start + key, _attachments_end(start))), None)
-    return None if found is None else found[0][len(start) :]
+    return next(attached_keys(table, lease, key), None)
 
 
 def _attachments_end(start: bytes) -> bytes:

@@ -4,7 +4,7 @@ All state is in the table. An instance caches sessions, leases, users, the row `
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
 `buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zp zq` to `placement`, `zn` to `nodes`, and `z zf zg zt` to
-`state`. Rows that begin with a zero byte belong to the node, and the rows `p` to `mirror`.
+`state`. Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, and `e x y` to `deletions`.
 """
 
 from __future__ import annotations
@@ -58,6 +58,7 @@ from ostraka.database.commands import (
     DeleteClosedKeyspace,
     DeleteKeyspace,
     DeleteRange,
+    Deleting,
     Done,
     DueLeaseList,
     EndPlacement,
@@ -66,7 +67,6 @@ from ostraka.database.commands import (
     ForServer,
     ForUser,
     HasTransactions,
-    HistoryPage,
     InitialMembers,
     InKeyspace,
     LastCompaction,
@@ -84,6 +84,7 @@ from ostraka.database.commands import (
     LeaseTimeToLive,
     ListBuckets,
     ListDeletedGroups,
+    ListDeletions,
     ListDueLeases,
     ListKeyspaces,
     ListLeases,
@@ -127,6 +128,7 @@ from ostraka.database.commands import (
     decode_command,
     encode,
 )
+from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.database.mirror.steps import READ_ONLY, MirrorSteps, is_write
@@ -141,6 +143,7 @@ from ostraka.database.state import (
     DatabaseState,
     decode_state,
 )
+from ostraka.database.watches.history import read_page
 from ostraka.errors import NewerFormat, unreleased_format
 from ostraka.model.ids import SECOND, ClusterTime, NodeId
 from ostraka.model.machine import Application, Change, Outcome, Table
@@ -289,7 +292,8 @@ class Database:
         keyspaces.require_released(table)
         self._sessions, self._digest = Sessions(self._tracked), StateDigest(self._tracked)
         self._leases, self._auth = lease.Leases(self._tracked), AuthState(self._tracked)
-        self._alarms = Alarms(self._tracked)
+        self._alarms, self._deletions = Alarms(self._tracked), Deletions(self._tracked)
+        self._auth.visible_rows = partial(getattr, self._deletions, "table")
         self._mirror = MirrorSteps(self._tracked, self._state, self._leases, self._auth)
         make = self._make_application
         self._application = None if make is None else make(self._tracked, self._byzantine)
@@ -327,7 +331,12 @@ class Database:
             self._tracked.put(STATE_KEY, after)
         moved, self._members_changed = self._members_changed, False
         changes, self._changes = self._changes, []  # Freeing them is faster while they are in the CPU's cache.
-        return Outcome(replies, changes, moved, self._notices)
+        deletions = self._deletions
+        if not (deletions.begun or deletions.removed):
+            return Outcome(replies, changes, moved, self._notices)
+        outcome = Outcome(replies, changes, moved, self._notices, deletions.begun, deletions.removed)
+        deletions.begun, deletions.removed = [], []
+        return outcome
 
     def read(self, query: Any, table: Table) -> Any:
         """Answer a query from the applied state: a `Range`, a read-only `Txn`, or one of the queries in `commands`.
@@ -338,15 +347,19 @@ class Database:
             self.load(table)
         match query:
             case ReadCurrent():
-                return self._state.revision, mvcc.rows_of(table, query.keys)
+                return self._state.revision, mvcc.rows_of(self._deletions.table, query.keys)
             case CheckSize():
                 return self._size_error(query)
             case Range():
-                return mvcc.read(table, query, self._state.revision, self._state.compact_revision)
+                return mvcc.read(self._deletions.table, query, self._state.revision, self._state.compact_revision)
             case Txn() if txn.is_read_only(query):
                 return self._execute_txn(query, ResultBudget())
             case ReadHistory():
-                return self._history(query)
+                return read_page(table, query, self._state, self._deletions.pending)
+            case ListDeletions():
+                return self._deletions.pending
+            case Deleting():
+                return self._deletions.completed(query)
             case ListMembers():
                 return members.known_members(table)
             case ListNodes():
@@ -450,6 +463,8 @@ class Database:
 
     def _put(self, command: Put) -> Reply:
         state = self._state
+        if self._deletions.pending:
+            self._deletions.prepare_put(command.key)
         with_results: Failure | bool = True
         if command.prev_kv or command.ignore_value:
             cost = Cost(self._budget.strict)
@@ -457,7 +472,7 @@ class Database:
             if not isinstance(with_results := self._budget.admit(cost), bool):
                 return with_results
         revision = state.revision + 1
-        done = mvcc.put(self._table, command, revision, 0)
+        done = mvcc.put(self._deletions.table, command, revision, 0)
         if not isinstance(done, tuple):  # Much faster than `isinstance(done, Failure)`.
             return done
         old, new = done
@@ -475,16 +490,17 @@ class Database:
     def _execute_alone(self, operation: DeleteRange | Range) -> Reply:
         """Execute an operation that may have large results, as the only one of a transaction."""
         done = self._txn(Txn((), (operation,)))
+        if isinstance(done, Deleting) and isinstance(done.partial, TxnDone):
+            return Deleting(done.revision, done.partial.responses[0], done.numbers)
         return done.responses[0] if isinstance(done, TxnDone) else done
 
     def _status(self) -> DatabaseStatus:
         state = self._state
-        sweeping = state.sweep_from is not None
         return DatabaseStatus(
             state.revision,
             state.compact_revision,
             state.cluster_version,
-            sweeping,
+            self._is_sweeping(),
             state.full_members,
             self._is_full(),
             tuple(sorted({*self._alarms.raised, *((AlarmKind.NOSPACE, each) for each in state.full_members)})),
@@ -494,14 +510,6 @@ class Database:
         if self._alarms.has(AlarmKind.CORRUPT):  # Then no lease ends.
             return DueLeaseList((), False, len(self._leases))
         return DueLeaseList(*self._leases.due(query.now, query.limit), len(self._leases))
-
-    def _history(self, query: ReadHistory) -> HistoryPage:
-        state = self._state
-        if query.first_revision < state.compact_revision:
-            return HistoryPage([], query.first_revision - 1, state.compact_revision)
-        pairs, upto = mvcc.read_history(self._table, query.first_revision, query.max_changes, query.max_bytes)
-        changes = [Change(pair.mod_revision, pair.key, None, pair if pair.version else None) for pair in pairs]
-        return HistoryPage(changes, state.revision if upto is None else upto, state.compact_revision)
 
     def _size_error(self, query: CheckSize) -> Failure | None:
         state = self._state
@@ -518,11 +526,21 @@ class Database:
         state = self._state
         if refused := txn.txn_error(command):
             return refused.failure
-        done, changes = txn.execute(self._table, command, state.revision, state.compact_revision, budget)
+        deletions = self._deletions
+        earlier, hiding = len(deletions.begun), deletions if self._may_hide_keys() else None
+        done, changes = txn.execute(
+            deletions.table, command, state.revision, state.compact_revision, budget, hiding, len(self._changes)
+        )
         if changes:
             state.revision += 1
             self._changes += changes
+        if len(deletions.begun) > earlier and isinstance(done, TxnDone):
+            return Deleting(done.revision, done, tuple([each.number for each in deletions.begun[earlier:]]))
         return done
+
+    def _may_hide_keys(self) -> bool:
+        """Older members remove all keys at once. So do those of PBFT, whose clients compare complete replies."""
+        return self._state.cluster_version >= VERSION_12 and not self._byzantine
 
     def _has_transactions(self) -> bool:
         if self._byzantine:  # PBFT clusters stay at version 1.
@@ -539,12 +557,12 @@ class Database:
 
     def _commit(self, command: CommitTransaction) -> Reply:
         oldest = max(self._state.compact_revision, self._first_revision)
-        writes = commits.validate(self._table, command, self._state.revision, oldest)
+        writes = commits.validate(self._deletions.table, command, self._state.revision, oldest)
         # The handler of `Txn` knows the alarms.
         done = writes if isinstance(writes, Failure) else self._client_commands[Txn](writes)
         if command.reservation and not (isinstance(done, Failure) and done.code == Code.ABORTED):
             self._notices.append(command)
-        return CommitDone(done.revision) if isinstance(done, TxnDone) else done
+        return CommitDone(done.revision) if isinstance(done, (TxnDone, Deleting)) else done
 
     def _reserve(self, command: ReserveKeys) -> Reply:
         """Announce a reservation. A user can delay other writers only where it may write itself."""
@@ -573,7 +591,7 @@ class Database:
         room = results.MAX_RESULT_BYTES
         for at, change in enumerate(self._changes):
             if change.old is mvcc.UNREAD and room > 0:
-                for row in mvcc.rows_at_revision(self._table, change.key, b"", change.revision - 1):
+                for row in mvcc.rows_at_revision(self._deletions.table, change.key, b"", change.revision - 1):
                     self._changes[at] = change = Change(change.revision, change.key, mvcc.decode_pair(row), change.new)
             room -= 0 if change.old is None else len(change.old.value)
 
@@ -609,13 +627,20 @@ class Database:
         return self._mirror.write_refusal if is_write(command) else execute(command)
 
     def _sweep_on_demand(self, command: Sweep) -> Reply:
+        if self._deletions.pending:
+            self._deletions.step()
         if self._state.sweep_from is not None:
             self._sweep(SWEEP_CHANGES_PER_COMMAND)
-        return SweepDone(self._state.revision, self._state.sweep_from is not None)
+        return SweepDone(self._state.revision, self._is_sweeping())
+
+    def _is_sweeping(self) -> bool:
+        return self._state.sweep_from is not None or bool(self._deletions.pending)
 
     def _sweep(self, max_changes: int) -> None:
         state = self._state
         assert state.sweep_from is not None, "no sweep is in progress"
+        if self._deletions.pending and self._deletions.pending[0].revision <= state.compact_revision:
+            return  # The sweep would miss the changes that this revision still lacks.
         state.sweep_from = compaction.sweep(self._tracked, state.sweep_from, state.compact_revision, max_changes)
 
     def _grant(self, command: LeaseGrant) -> Reply:
@@ -625,10 +650,10 @@ class Database:
     def _revoke(self, command: LeaseRevoke) -> Reply:
         if self._leases.get(command.id) is None:
             return error_messages.LEASE_NOT_FOUND
-        keys, cost = self._first_keys_of(command.id)
+        keys, rest, cost = self._first_keys_of(command.id)
         if isinstance(refused := self._budget.admit(cost), Failure):
             return refused
-        self._delete_keys(keys)
+        self._delete_keys(command.id, keys, rest)
         self._leases.remove(command.id)
         return LeaseRevoked(self._state.revision)
 
@@ -638,12 +663,12 @@ class Database:
         for each in () if self._alarms.has(AlarmKind.CORRUPT) else command.ids:
             if not self._leases.is_due(each, self._now):
                 continue
-            keys, cost = self._first_keys_of(each)
+            keys, rest, cost = self._first_keys_of(each)
             is_complete = cost.refusal is None
             cost.deleted_bytes = min(cost.deleted_bytes, results.MAX_DELETED_BYTES)
             if isinstance(self._budget.admit(cost), Failure):
                 break
-            self._delete_keys(keys)
+            self._delete_keys(each, keys, rest)
             if not is_complete:
                 self._leases.begin_expiry(each)
                 break
@@ -651,23 +676,33 @@ class Database:
             expired.append(each)
         return LeaseExpired(self._state.revision, tuple(expired))
 
-    def _first_keys_of(self, ended: LeaseId) -> tuple[list[bytes], Cost]:
-        """The keys of a lease up to the first that exceeds the limit of a deletion, and the cost of deleting them."""
-        keys, cost = [], Cost(self._budget.strict)
-        for key in lease.attached_keys(self._table, ended):
+    def _first_keys_of(self, ended: LeaseId) -> tuple[list[bytes], bytes, Cost]:
+        """The keys of a lease to remove at once, the first key to hide or b"", and the cost.
+
+        The keys end with the first that exceeds the limit of a deletion.
+        """
+        keys: list[bytes] = []
+        table, cost = self._deletions.table, Cost(self._budget.strict)
+        left = self._deletions.limit(len(self._changes)) if self._may_hide_keys() else mvcc.UNLIMITED_ROWS
+        for key in lease.attached_keys(table, ended):
+            if left <= 0:
+                return keys, key, cost
             keys.append(key)
+            left -= mvcc.row_cost(table.get(b"c" + key) or b"")
             if not cost.count_deletion(key):
                 break
-        return keys, cost
+        return keys, b"", cost
 
-    def _delete_keys(self, keys: list[bytes]) -> None:
-        """Delete keys of a lease in one revision."""
+    def _delete_keys(self, ended: LeaseId, keys: list[bytes], rest: bytes) -> None:
+        """Delete keys of a lease in one revision: see `_first_keys_of`."""
         state = self._state
         state.revision += bool(keys)
         changes: list[Change] = []
         for key in keys:
-            mvcc.delete_into(changes, self._table, DeleteRange(key), state.revision)
+            mvcc.delete_into(changes, self._deletions.table, DeleteRange(key), state.revision)
         assert len(changes) == len(keys), "a key is attached to a lease, and does not exist"
+        if rest:
+            self._deletions.hide_lease(rest, ended, state.revision)
         self._changes += changes
 
     def _renew(self, command: LeaseRenew) -> Reply:
@@ -679,7 +714,7 @@ class Database:
         if known is None:
             return LeaseTimeLeft(self._state.revision, -1)
         keys, cost = [], Cost(self._budget.strict)
-        for key in lease.attached_keys(self._table, command.id) if command.keys else iter(()):
+        for key in lease.attached_keys(self._deletions.table, command.id) if command.keys else iter(()):
             keys.append(key)
             cost.result_bytes += results.PAIR_BYTES + len(key)
             if cost.refusal is not None:

@@ -289,14 +289,20 @@ def delete_range(table: Table, command: DeleteRange, revision: int, sub: int) ->
 
 
 def delete_into(
-    changes: list[Change], table: Table, command: DeleteRange, revision: int, with_results: bool = True
+    changes: list[Change],
+    table: Table,
+    command: DeleteRange,
+    revision: int,
+    with_results: bool = True,
+    limit: int = UNLIMITED_ROWS,
 ) -> tuple[KeyValue, ...]:
     """Delete the keys of a valid command. Returns them if it has `prev_kv`, and the results are wanted.
 
     `changes`: the earlier changes of this revision. The deletions are appended.
+    `limit`: the `row_cost` after which no further key is deleted.
     """
     previous = []
-    for old in _delete_each(table, command, revision, len(changes)):
+    for old in _delete_each(table, command, revision, len(changes), limit):
         changes.append(Change(revision, old.key, kept(old), None))
         if with_results and command.prev_kv:
             previous.append(old)
@@ -308,15 +314,35 @@ def kept(old: KeyValue | None) -> KeyValue | None:
     return old if old is None or len(old.value) <= MAX_KEPT_VALUE_BYTES else UNREAD
 
 
-def _delete_each(table: Table, command: DeleteRange, revision: int, sub: int) -> Iterator[KeyValue]:
+def _delete_each(
+    table: Table, command: DeleteRange, revision: int, sub: int, limit: int = UNLIMITED_ROWS
+) -> Iterator[KeyValue]:
     for at, row in enumerate(current_rows(table, command.key, command.range_end), sub):
-        old, change_id = decode_pair(row), encode_change_id(revision, at)
-        row = next_header(row, change_id) + _encode(KeyValue(old.key, 0, revision, 0, b""))
-        lease.move_key(table, old.key, old.lease, 0)
-        table.delete(b"c" + old.key)
-        table.put(b"d" + old.key, row)
-        table.put(b"h" + change_id, row)
-        yield old
+        yield delete_row(table, row, revision, at)
+        limit -= row_cost(row)
+        if limit <= 0:
+            return
+
+
+def delete_row(table: Table, present: bytes, revision: int, sub: int) -> KeyValue:
+    """Delete the key with this present row. Returns its pair."""
+    old = decode_pair(present)
+    row = deletion_row(old.key, present, revision, sub)
+    lease.move_key(table, old.key, old.lease, 0)
+    table.delete(b"c" + old.key)
+    table.put(b"d" + old.key, row)
+    table.put(b"h" + change_id_of(row), row)
+    return old
+
+
+def deletion_row(key: bytes, present: bytes, revision: int, sub: int) -> bytes:
+    """The row of the change that deletes a key with this present row."""
+    return next_header(present, encode_change_id(revision, sub)) + _encode(_KeyValue(key, 0, revision, 0, b""))
+
+
+def row_cost(row: bytes) -> int:
+    """The number of small rows that take as long to process as this one."""
+    return 1 + len(row) // BYTES_PER_ROW_COST
 
 
 def history(table: TableView, first: int) -> Iterator[KeyValue]:

@@ -39,6 +39,7 @@ class Cost:
         self.result_bytes = 0
         self.copied_bytes = 0  # Values that puts with `ignore_value` write again.
         self.deleted_bytes = 0  # See `MAX_DELETED_BYTES`.
+        self.limits: dict[DeleteRange, int] | None = None  # See `Deletions.limits`. Hidden keys cost nothing.
         self._max_bytes: Final = MAX_RESULT_BYTES if strict else 2 * MAX_RESULT_BYTES
         self._rows_left = MAX_READ_ROWS if strict else 2 * MAX_READ_ROWS
         self._puts: Final[list[tuple[bytes, int]]] = []  # Keys with the sizes of their values, sorted.
@@ -78,7 +79,11 @@ class Cost:
                 self._add_read(table, operation, revision)
             elif type(operation) is DeleteRange and (operation.prev_kv or operation.range_end):
                 deleted = Range(operation.key, operation.range_end, count_only=not operation.prev_kv)
-                self._add_read(table, deleted, revision, deletes=bool(operation.range_end))
+                self._add_read(table, deleted, revision, bool(operation.range_end), self.limit_of(operation))
+
+    def limit_of(self, deletion: DeleteRange) -> int:
+        """The rows that a deletion removes at once."""
+        return mvcc.UNLIMITED_ROWS if self.limits is None else self.limits.get(deletion, mvcc.UNLIMITED_ROWS)
 
     def _add_put(self, table: TableView, put: Put) -> int:
         """Count a put that reads its key. Returns the size of the new value."""
@@ -93,7 +98,9 @@ class Cost:
             self.copied_bytes += len(old.value)
         return len(old.value)
 
-    def _add_read(self, table: TableView, query: Range, revision: int, deletes: bool = False) -> None:
+    def _add_read(
+        self, table: TableView, query: Range, revision: int, deletes: bool = False, limit: int = mvcc.UNLIMITED_ROWS
+    ) -> None:
         if self.refusal is not None:
             return
         if 0 < query.revision < revision:
@@ -105,8 +112,9 @@ class Cost:
         room = self._max_bytes - self.result_bytes
         total = largest = 0
         for row in rows:
-            if not self.count_row(row) or (total > room and query.limit <= 0):
+            if limit <= 0 or not self.count_row(row) or (total > room and query.limit <= 0):
                 break
+            limit -= mvcc.row_cost(row)
             if deletes and len(row) > SHORT_KEY_BYTES and not self.count_deletion(mvcc.decode_pair(row).key):
                 break
             if wanted > 0 and not query.count_only and mvcc.matches_filters(query, pair := mvcc.decode_pair(row)):

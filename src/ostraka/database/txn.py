@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     Txn,
     TxnDone,
 )
+from ostraka.database.deletions.steps import Deletions
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import OPEN_END
 from ostraka.database.results import Cost, ResultBudget
@@ -110,22 +111,30 @@ def has_puts(txn: Txn) -> bool:
 
 
 def execute(
-    table: Table, txn: Txn, revision: int, compact_revision: int, budget: ResultBudget | None = None
+    table: Table,
+    txn: Txn,
+    revision: int,
+    compact_revision: int,
+    budget: ResultBudget | None = None,
+    deletions: Deletions | None = None,
+    entry_changes: int = 0,
 ) -> tuple[TxnDone | Failure, list[Change]]:
     """Execute a transaction without `txn_error` on a store that is at `revision`. Returns its result and changes.
 
     `budget`: limits the results. With the result `RESULTS_OMITTED`, the transaction was executed.
+    `deletions`: lets large deletions hide keys, which the result and the changes then lack. `table` must be its table.
+    `entry_changes`: the number of earlier changes of the log entry.
     """
     cost = Cost(budget is not None and budget.strict)
-    branch = _measured_branch(table, txn, revision, compact_revision, cost)
+    branch = _measured_branch(table, txn, revision, compact_revision, cost, deletions, entry_changes)
     if not isinstance(branch, _Branch):
         return branch, []
     with_results = budget is None or budget.admit(cost)
     if not isinstance(with_results, bool):
         return with_results, []
-    changes: list[Change] = []
-    done = _execute_branch(table, branch, revision, compact_revision, changes, with_results)
-    return done if with_results else error_messages.RESULTS_OMITTED, changes
+    execution = _Execution(table, revision, compact_revision, with_results, cost, deletions)
+    done = execution.run(branch)
+    return done if with_results else error_messages.RESULTS_OMITTED, execution.changes
 
 
 def size_error(table: Table, txn: Txn, revision: int, compact_revision: int) -> Failure | None:
@@ -250,13 +259,24 @@ class _Branch:
         self.nested = nested  # The chosen branches of the transactions in `operations`, in their order.
 
 
-def _measured_branch(table: Table, txn: Txn, revision: int, compact_revision: int, cost: Cost) -> _Branch | Failure:
+def _measured_branch(
+    table: Table,
+    txn: Txn,
+    revision: int,
+    compact_revision: int,
+    cost: Cost,
+    deletions: Deletions | None = None,
+    entry_changes: int = 0,
+) -> _Branch | Failure:
     """Choose the branch, check it, and count its cost."""
     branch = _choose_branch(table, txn, cost)
     refused = (cost.refusal if cost.strict else None) or _branch_error(table, branch, revision, compact_revision)
     if refused is not None:
         return refused
-    cost.add(table, _flat_operations(branch) if branch.nested else branch.operations, revision)
+    operations = tuple(_flat_operations(branch)) if branch.nested else branch.operations
+    if deletions is not None and any(type(each) is _DeleteRange and each.range_end != b"" for each in operations):
+        cost.limits = deletions.limits(operations, entry_changes)
+    cost.add(table, operations, revision)
     return branch
 
 
@@ -323,32 +343,55 @@ def _branch_error(table: Table, branch: _Branch, revision: int, compact_revision
     return unreadable
 
 
-def _execute_branch(
-    table: Table, branch: _Branch, before: int, compact_revision: int, changes: list[Change], with_results: bool
-) -> TxnDone:
-    """Execute a branch without `_branch_error`, which can't fail any more. Adds the changes to `changes`.
+class _Execution:
+    """Executes branches without `_branch_error`, which can't fail any more. Each operation sees the earlier ones."""
 
-    `before`: the revision before the transaction. Each operation sees the effects of those before it.
-    `with_results`: if false, the responses lack all keys and values.
-    """
-    nested = iter(branch.nested)
-    responses: list[Response] = []
-    for operation in branch.operations:
-        if type(operation) is _Put:
-            put = mvcc.put(table, operation, before + 1, len(changes))
-            assert type(put) is tuple, f"checked before: {put}"
-            old, new = put
-            changes.append(_Change(before + 1, operation.key, mvcc.kept(old), new))
-            responses.append(_PutDone(before + 1, old if operation.prev_kv and with_results else None))
-        elif type(operation) is _DeleteRange:
-            earlier = len(changes)
-            previous = mvcc.delete_into(changes, table, operation, before + 1, with_results)
-            responses.append(DeleteDone(before + bool(changes), len(changes) - earlier, previous))
-        elif type(operation) is _Txn:
-            responses.append(_execute_branch(table, next(nested), before, compact_revision, changes, with_results))
-        elif with_results:
-            assert type(operation) is _Range, "`txn_error` refuses empty operations"
-            found = mvcc.read(table, operation, before + bool(changes), compact_revision)
-            assert type(found) is RangeDone, f"checked before: {found}"
-            responses.append(found)
-    return _TxnDone(before + bool(changes), branch.succeeded, tuple(responses))
+    def __init__(
+        self, table: Table, before: int, compacted: int, with_results: bool, cost: Cost, deletions: Deletions | None
+    ) -> None:
+        """`before`: the revision before the transaction. `with_results`: if false, responses lack keys and values."""
+        self.changes: Final[list[Change]] = []
+        self._table = table
+        self._before: Final = before
+        self._compacted: Final = compacted
+        self._with_results: Final = with_results
+        self._cost: Final = cost
+        self._deletions: Final = deletions
+        self._number = 0  # The number of executed deletions.
+
+    def run(self, branch: _Branch) -> TxnDone:
+        before, changes, nested = self._before, self.changes, iter(branch.nested)
+        responses: list[Response] = []
+        for operation in branch.operations:
+            if type(operation) is _Put:
+                responses.append(self._put(operation))
+            elif type(operation) is _DeleteRange:
+                responses.append(self._delete(operation))
+            elif type(operation) is _Txn:
+                responses.append(self.run(next(nested)))
+            elif self._with_results:
+                assert type(operation) is _Range, "`txn_error` refuses empty operations"
+                found = mvcc.read(self._table, operation, before + bool(changes), self._compacted)
+                assert type(found) is RangeDone, f"checked before: {found}"
+                responses.append(found)
+        return _TxnDone(before + bool(changes), branch.succeeded, tuple(responses))
+
+    def _put(self, operation: Put) -> PutDone:
+        before, changes = self._before, self.changes
+        if self._deletions is not None and self._deletions.pending:
+            self._deletions.prepare_put(operation.key)
+        put = mvcc.put(self._table, operation, before + 1, len(changes))
+        assert type(put) is tuple, f"checked before: {put}"
+        old, new = put
+        changes.append(_Change(before + 1, operation.key, mvcc.kept(old), new))
+        return _PutDone(before + 1, old if operation.prev_kv and self._with_results else None)
+
+    def _delete(self, operation: DeleteRange) -> DeleteDone:
+        before, changes = self._before, self.changes
+        earlier, limit = len(changes), self._cost.limit_of(operation)
+        previous = mvcc.delete_into(changes, self._table, operation, before + 1, self._with_results, limit)
+        if self._deletions is not None and limit != mvcc.UNLIMITED_ROWS and len(changes) > earlier:
+            self._deletions.hide_range(changes[-1].key + b"\0", operation.range_end, before + 1, self._number)
+            self._table = self._deletions.table
+        self._number += 1
+        return DeleteDone(before + bool(changes), len(changes) - earlier, previous)

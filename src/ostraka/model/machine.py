@@ -57,6 +57,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     changes: Sequence[Change]  # The changed keys, in the order of their revisions.
     members_changed: bool = False  # True if the members or their addresses may have changed.
     notices: Sequence[Any] = ()  # Commands that all members react to, beside their effect on the state.
+    deletions: Sequence[Any] = ()  # New large deletions. `changes` lacks their hidden keys: see `database.deletions`.
+    removed_keys: Sequence[bytes] = ()  # Hidden keys whose present rows were removed.
 
 
 class Machine(Protocol):

@@ -34,6 +34,7 @@ from ostraka.database.commands import (
     ListPlacements,
     ReadStatus,
 )
+from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
 from ostraka.database.machine import Database
 from ostraka.database.rows.table import MvccTable
@@ -264,9 +265,8 @@ class Recovered:
 
     def counts(self) -> Counts:
         """The numbers of keys, leases, sessions and users."""
-        keys, leases, sessions = (
-            sum(1 for _ in self.table.scan(kind, bytes([kind[0] + 1]))) for kind in (b"c", b"l", b"s")
-        )
+        table = Deletions(TrackedTable(self.table)).table
+        keys, leases, sessions = (sum(1 for _ in table.scan(kind, bytes([kind[0] + 1]))) for kind in (b"c", b"l", b"s"))
         return Counts(keys, leases, sessions, len(self.database.read(ReadAuth(), self.table).users()))
 
     def origin(self) -> bytes:
@@ -291,6 +291,11 @@ class Recovered:
                 value = _encode(lease.Lease(ttl, self.stamp + ttl * SECOND))
             table.put(key, value)
             part.count(len(value))
+        deletions = Deletions(TrackedTable(table))
+        while deletions.pending:
+            deletions.step()
+            deletions.removed.clear()
+            commit()
         alarms = Alarms(TrackedTable(table))
         alarms.forget({member for _, member in alarms.raised})
         row = table.get(STATE_KEY)

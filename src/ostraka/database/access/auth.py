@@ -61,6 +61,7 @@ from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.lease import next_attached_key
 from ostraka.database.mvcc import OPEN_END
 from ostraka.model.ids import ClusterTime, Index
+from ostraka.model.machine import Table
 
 ROOT: Final = "root"
 """The name of the role with all permissions, and of the user that must exist before auth can be enabled."""
@@ -87,6 +88,7 @@ class AuthState:
 
     def __init__(self, table: TrackedTable) -> None:
         self._table = table
+        self.visible_rows: Callable[[], Table] = lambda: table.table  # The table without hidden keys.
         row = table.get(_STATE_KEY)
         self.enabled, self.revision = (False, 1) if row is None else _decode_state(row)
         self.unavailable: Failure | None = None  # The reason why no user, role or token can be changed now.
@@ -236,12 +238,12 @@ class AuthState:
         """
         if self.root_error(caller) is None:
             return None
-        key = next_attached_key(self._table.table, lease, b"")
+        key = next_attached_key(self.visible_rows(), lease, b"")
         while key is not None:
             if error := self._key_error(caller, kind, key):
                 return error
             end = self._keys_of(caller.user, kind).end_after(key)
-            key = None if end is None else next_attached_key(self._table.table, lease, end)
+            key = None if end is None else next_attached_key(self.visible_rows(), lease, end)
         return None
 
     def _keys_of(self, name: str, kind: PermissionKind, keyspace: str = "") -> KeyRanges:

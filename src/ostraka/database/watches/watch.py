@@ -10,6 +10,7 @@ Evidence: tests/database/test_watch.py, tests/simulation/test_watches.py (judged
 A watcher belongs to a sink: the client's stream, which has many watchers. As in etcd, a watcher is *synced* or
 *unsynced*. A synced one receives changes from memory, an unsynced one reads them from the history. A watcher is
 *blocked* while its sink is full. A *round* sends all synced watchers the changes up to one revision.
+The changes of a large deletion are only in the history, so its watchers are *held* until all are there.
 
 A watcher has received all changes in its range before `next_revision`, and none after. `next_revision` only increases,
 by whole revisions. So no change is lost or sent twice when a watcher moves between memory and history.
@@ -25,7 +26,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from ostraka.database.commands import HistoryPage, KeyValue
+from ostraka.database.commands import Deletion, HistoryPage, KeyValue, RevisionInParts
 from ostraka.database.mvcc import UNREAD
 from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
@@ -40,6 +41,7 @@ class WatchLimits(msgspec.Struct, frozen=True):
     stream_bytes: int = 1 << 20  # Unsent bytes of a stream, above which it is full.
     pending_bytes: int = 64 << 20  # Bytes of changes kept for the next round; above it, watchers read the history.
     previous_bytes: int = 64 << 20  # Bytes of previous values in one revision. Further ones stay `UNREAD`.
+    revision_bytes: int = 256 << 20  # Bytes of one revision's events in a range. Above it, they count as compacted.
 
 
 _revision: Final = attrgetter("revision")
@@ -59,10 +61,31 @@ class EventFilter(NamedTuple):
         return [change for change in changes if (self.deletions if change.new is None else self.puts)]
 
 
+Pack = Callable[[Sequence[Change], EventFilter], list[bytes]]
+"""Packs the events of the changes that pass a filter."""
+
+
+class LongRevision:
+    """The changes of a long revision in one range. They are packed part by part, and only samples are kept."""
+
+    def __init__(self, watchers: Iterable[Watcher]) -> None:
+        self.events: Final[dict[EventFilter, list[bytes]]] = {watcher.filter: [] for watcher in watchers}
+        self.samples: Final[dict[tuple[bool, bool], Change]] = {}  # One change of each kind.
+        self.count = self.size = 0
+
+    def add(self, changes: Sequence[Change], pack: Pack) -> None:
+        self.count += len(changes)
+        self.samples.update({(change.new is None, change.old is UNREAD): change for change in changes})
+        for event_filter, events in self.events.items():
+            packed = pack(changes, event_filter)
+            self.size += sum(map(len, packed))
+            events += packed
+
+
 class ChangeBatch:
     """Changes in one range, in whole revisions, to be sent to many watchers."""
 
-    __slots__ = ("changes", "packed", "pending_bytes", "revision", "upto", "watched_range", "watchers")
+    __slots__ = ("changes", "long", "packed", "pending_bytes", "revision", "upto", "watched_range", "watchers")
 
     def __init__(
         self,
@@ -80,6 +103,7 @@ class ChangeBatch:
         self.watchers = iter(watchers)
         self.pending_bytes = pending_bytes
         self.packed: dict[EventFilter, tuple[bytes, bytes]] = {}  # The sinks' cache of packed responses.
+        self.long: LongRevision | None = None  # If it is set, `changes` has only its samples.
 
     def since(self, revision: int) -> ChangeBatch:
         """The batch without the changes before this revision."""
@@ -112,6 +136,9 @@ class HistoryReader(Protocol):
 
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
         """The key before this revision; None if it did not exist, or if that revision is compacted."""
+
+    def pack(self, changes: Sequence[Change], event_filter: EventFilter) -> list[bytes]:
+        """See `Pack`. Only the changes of a `RevisionInParts` need it."""
 
 
 class Watcher:
@@ -157,6 +184,8 @@ class Watchers:
         # Unsynced watchers, by `next_revision`. The watchers of the first key are served next.
         self._unsynced: dict[int, dict[Watcher, None]] = {}
         self._blocked: dict[Sink, dict[Watcher, None]] = {}
+        self.held: Final[dict[int, dict[Watcher, None]]] = {}  # By `next_revision`.
+        self._long_reads: Final[deque[Iterator[int]]] = deque()  # Only the first one runs, which bounds their memory.
         self._round: deque[ChangeBatch] = deque()
         self._round_revision = revision
         self.pending_bytes = 0  # Bytes of changes that are kept to be sent.
@@ -165,12 +194,12 @@ class Watchers:
     @property
     def idle(self) -> bool:
         """True if a turn would do nothing."""
-        return not (self._changed or self._unsynced or self._round or self._progress_requests)
+        return not (self._changed or self._unsynced or self._long_reads or self._round or self._progress_requests)
 
     @property
     def slow_count(self) -> int:
-        """The number of unsynced and blocked watchers."""
-        return sum(map(len, self._unsynced.values())) + sum(map(len, self._blocked.values()))
+        """The number of unsynced, blocked and held watchers."""
+        return sum(map(len, [*self._unsynced.values(), *self._blocked.values(), *self.held.values()]))
 
     def intervals(self) -> Iterator[tuple[Interval, bool]]:
         """The ranges of all watchers that are not blocked, each with True if it needs previous values."""
@@ -201,6 +230,7 @@ class Watchers:
             if not unsynced:
                 del self._unsynced[watcher.next_revision]
         self._blocked.get(watcher.sink, {}).pop(watcher, None)
+        self.held.get(watcher.next_revision, {}).pop(watcher, None)
 
     def resume(self, sink: Sink) -> None:
         """Continue with the watchers of a sink that is no longer full."""
@@ -245,6 +275,20 @@ class Watchers:
                     for watcher in self._detach_watchers(watched):
                         self._assign(watcher)
 
+    def add_incomplete_changes(self, changes: Sequence[Change], deletions: Sequence[Deletion]) -> None:
+        """Report new changes that lack the hidden keys of these deletions."""
+        ranges = [watched for watched in self._index if _may_hide(deletions, watched.interval)]
+        detached = [watcher for watched in ranges for watcher in self._detach_watchers(watched)]
+        self.add_changes(changes)
+        for watcher in detached:
+            self._assign(watcher)
+
+    def release_held(self, pending: Sequence[Deletion]) -> None:
+        """Continue with the held watchers, except those of these unfinished deletions."""
+        for revision in sorted(self.held.keys() - {each.revision for each in pending}):
+            for watcher in self.held.pop(revision):
+                self._assign(watcher)
+
     def replace_state(self, revision: int) -> None:
         """Report that a snapshot at this revision has replaced the state. Its changes are only in its history."""
         detached = [watcher for watched in list(self._index) for watcher in self._detach_watchers(watched)]
@@ -256,6 +300,7 @@ class Watchers:
         for watcher in detached:
             watcher.batch = None
             self._assign(watcher)
+        self.release_held(())
 
     # Sending.
 
@@ -270,7 +315,7 @@ class Watchers:
                 budget -= 1 + rows // 2
                 if not self._round:
                     self._answer_progress()
-                    if not self._unsynced:
+                    if not (self._unsynced or self._long_reads):
                         return False
                 continue
             batch = self._round[0]
@@ -297,7 +342,12 @@ class Watchers:
                     self._round.append(ChangeBatch(watched, part, revision, upto, list(watched.watchers)))
                 self._round[-1].upto, self._round[-1].pending_bytes = self._round_revision, watched.pending_bytes
                 watched.pending_bytes = 0
-        return self._sync_from_history() if self._unsynced else 0
+        rows = self._sync_from_history() if self._unsynced else 0
+        if rows is None or not self._long_reads:
+            return rows
+        if (more := next(self._long_reads[0], None)) is None:
+            self._long_reads.popleft()
+        return rows + (more or 0)
 
     def _split(self, changes: Sequence[Change]) -> Iterator[Sequence[Change]]:
         """Split changes into parts of whole revisions. A part ends with the revision that exceeds `batch_bytes`."""
@@ -399,23 +449,53 @@ class Watchers:
         if page is None:
             return None
         if first < page.compact_revision:
-            for watcher in self._unsynced.pop(first):
-                if not watcher.ended:  # `compacted` may end the whole stream, with all its watchers.
-                    watcher.ended = True
-                    self.count -= 1
-                    watcher.sink.compacted(watcher, page.compact_revision)
+            self._end_as_compacted(self._unsynced.pop(first), page.compact_revision)
             return 0
         index = WatchIndex()
         for start in [start for start in self._unsynced if first <= start <= page.upto]:
             for watcher in self._unblocked(start):
+                if isinstance(page, RevisionInParts) and _may_hide(page.deletions, watcher.interval):
+                    self.held.setdefault(start, {})[watcher] = None
+                    continue
                 watched = index.get_or_add(watcher.interval)
                 watched.watchers[watcher] = None
                 watched.prev_kv |= watcher.filter.prev_kv
             self._unsynced.pop(start, None)
-        found, upto = self._changes_by_range(index, page)
+        if isinstance(page, RevisionInParts):
+            self._long_reads.append(self._read_in_parts(index, page))
+            return self._limits.history_changes
+        found, upto = self._changes_by_range(index, page, self._limits.previous_bytes)
         for watched in index:
             self._assign_batch(list(watched.watchers), found.get(watched, ()), upto)
         return len(page.changes)
+
+    def _read_in_parts(self, index: WatchIndex, page: RevisionInParts) -> Iterator[int]:
+        """Read one revision for the watchers of this index, and queue it. Yields the number of changes of each part."""
+        ranges = {watched: LongRevision(watched.watchers) for watched in index}
+        room = self._limits.previous_bytes
+        for part in page.parts:
+            if all(watcher.ended for watched in ranges for watcher in watched.watchers):
+                return
+            found, _ = self._changes_by_range(index, HistoryPage(part, page.upto, page.compact_revision), room)
+            previous = {each.key: len(each.old.value) for changes in found.values() for each in changes if each.old}
+            room -= sum(previous.values())
+            for watched, changes in found.items():
+                ranges[watched].add(changes, self._reader.pack)
+                if ranges[watched].size > self._limits.revision_bytes:
+                    del ranges[watched]
+                    index.remove(watched)
+                    self._end_as_compacted(watched.watchers, page.upto + 1)
+            yield len(part)
+        for watched, long in ranges.items():
+            watchers = [watcher for watcher in watched.watchers if not watcher.ended]
+            self._assign_batch(watchers, list(long.samples.values()), page.upto, long)
+
+    def _end_as_compacted(self, watchers: Iterable[Watcher], revision: int) -> None:
+        for watcher in watchers:
+            if not watcher.ended:  # `compacted` may end the whole stream, with all its watchers.
+                watcher.ended = True
+                self.count -= 1
+                watcher.sink.compacted(watcher, revision)
 
     def _unblocked(self, start: int) -> Collection[Watcher]:
         """The unsynced watchers that continue at this revision. Those whose sinks are full become blocked."""
@@ -427,7 +507,9 @@ class Watchers:
             del self._unsynced[start]
         return unsynced
 
-    def _changes_by_range(self, index: WatchIndex, page: HistoryPage) -> tuple[dict[WatchedRange, list[Change]], int]:
+    def _changes_by_range(
+        self, index: WatchIndex, page: HistoryPage, previous_bytes: int
+    ) -> tuple[dict[WatchedRange, list[Change]], int]:
         """The changes of each range, and the last revision that they include.
 
         This revision may be before the end of the page: `batch_bytes` also limits the previous values, which are read
@@ -442,7 +524,7 @@ class Watchers:
             revision = change.revision
             ranges = index.containing(change.key)
             if any(watched.prev_kv for watched in ranges):
-                has_room = bytes_left > -self._limits.previous_bytes
+                has_room = bytes_left > -previous_bytes
                 old = self._previous_value(change, latest) if has_room else UNREAD
                 change = Change(revision, change.key, old, change.new)
                 bytes_left -= 0 if change.old is None else len(change.old.value)
@@ -460,7 +542,9 @@ class Watchers:
             return latest[change.key]
         return self._reader.previous_value(change.key, change.revision)
 
-    def _assign_batch(self, watchers: list[Watcher], changes: Sequence[Change], upto: int) -> None:
+    def _assign_batch(
+        self, watchers: list[Watcher], changes: Sequence[Change], upto: int, long: LongRevision | None = None
+    ) -> None:
         """Queue changes from the history for their watchers.
 
         A watcher becomes synced at once if these changes bring it up to date. If it became synced only after they are
@@ -476,7 +560,12 @@ class Watchers:
             elif batch is None:
                 self._mark_unsynced(watcher)
         if batch is not None:
+            batch.long = long
             self._round.append(batch)
+
+
+def _may_hide(deletions: Sequence[Deletion], interval: Interval) -> bool:
+    return any(each.overlaps(*interval) for each in deletions)
 
 
 def _has_sent_exactly(watcher: Watcher, revision: int) -> bool:

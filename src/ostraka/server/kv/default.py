@@ -19,6 +19,7 @@ from ostraka.database.commands import (
     CompactDone,
     DeleteDone,
     DeleteRange,
+    Deleting,
     Failure,
     Put,
     PutDone,
@@ -35,18 +36,18 @@ from ostraka.database.commands import (
 from ostraka.database.mvcc import decode_pair
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
-from ostraka.model.ids import Instant
+from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.ranges import RangeReader, has_unread_reply, note_long_reply
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
-from ostraka.server.rpc.calls import PendingCall, Rpc
+from ostraka.server.rpc.calls import CANCELLED, PendingCall, Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
 from ostraka.server.rpc.runner import answer
-from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps, StopTimeout, Wait
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout, Wait
 from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, Refusal
 from ostraka.transport.http2.batches import BatchReply
 from ostraka.transport.http2.errors import Status
@@ -57,6 +58,9 @@ MAX_CACHE_BYTES = 16 << 20
 
 MAX_CACHED_ROW_BYTES: Final = 4 << 10
 """Maximum size of a cached row, in bytes. For longer rows, packing is only a small part of the work."""
+
+DELETION_CHECK_INTERVAL: Final = 5 * MILLISECOND
+"""Interval at which the call of a large deletion checks if its keys are counted."""
 
 INVALID_SESSION_METADATA: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -245,10 +249,28 @@ class _Write(PendingCall):
                 rpc.refuse(rpc.member.refusal(error))
             elif type(done := decode_reply(reply)) is self._expected:
                 rpc.reply(response_of(rpc.member.packer, done))
+            elif type(done) is Deleting and type(done.partial) is self._expected:
+                answer(rpc, _when_counted(rpc, done))
             else:
                 rpc.refuse(_refusal_for(done))
         except Exception as unexpected:  # noqa: BLE001
             rpc.call.abort(unexpected)
+
+
+def _when_counted(rpc: Rpc, reply: Deleting) -> Steps[Result]:
+    """Answer a large deletion when its keys are counted. The timeout applies to each step, not to all of them."""
+    member, clock = rpc.member, rpc.member.host.clock
+    applied = deadline = -1
+    while not rpc.call.over:
+        done = member.query(reply)
+        if done is not None and type(done) is not Deleting:
+            return done if type(done) is Failure else response_of(member.packer, done)
+        if member.group.applied != applied:
+            applied, deadline = member.group.applied, clock.now() + member.request_timeout
+        if member.host.stopped or clock.now() >= deadline:
+            raise CallRefused(TIMED_OUT, "the request was executed, but its deleted keys are not counted yet")
+        yield Pause(DELETION_CHECK_INTERVAL)
+    return CANCELLED
 
 
 def propose_write(rpc: Rpc, reservations: Reservations, command: Command, request: Request, expected: type) -> None:

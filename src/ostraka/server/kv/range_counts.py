@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from ostraka.database.commands import Range, RangeDone
+from ostraka.database.commands import ListDeletions, Range, RangeDone
 from ostraka.database.etcd_enums import SortTarget
 from ostraka.database.mvcc import BYTES_PER_ROW_COST, OPEN_END, history, is_limited_before_sorting, present_rows
 from ostraka.model.machine import Outcome
@@ -55,6 +55,11 @@ class RangeCounts:
         self._starts: list[bytes] = []
         self._sizes: list[float] = []  # The number of keys in each block. `inf`: not counted yet.
         self._forget_blocks()
+
+    def has_hidden_keys(self, query: Range) -> bool:
+        """True if the counts of this range must not be used, since they may include keys of a large deletion."""
+        stop = None if query.range_end == OPEN_END else query.range_end
+        return any(each.overlaps(query.key, stop) for each in self._group.query(ListDeletions()))
 
     def count(self, query: Range, revision: int) -> int | None:
         """The number of keys in the range of this query, or None if it is not known.
@@ -136,12 +141,18 @@ class RangeCounts:
             if change.old is None:
                 sizes[bisect_right(starts, b"c" + change.key) - 1] += 1
             elif change.new is None:
-                number = bisect_right(starts, b"c" + change.key) - 1
-                sizes[number] -= 1
-                if number and not sizes[number]:
-                    # Join this empty block to the one before it, and to the one after it if neither is counted.
-                    end = number + 1 + (sizes[number - 1] == sizes[number + 1] == inf)
-                    del starts[number:end], sizes[number:end]
+                self._removed(change.key)
+        for key in outcome.removed_keys:
+            self._removed(key)
+
+    def _removed(self, key: bytes) -> None:
+        starts, sizes = self._starts, self._sizes
+        number = bisect_right(starts, b"c" + key) - 1
+        sizes[number] -= 1
+        if number and not sizes[number]:
+            # Join this empty block to the one before it, and to the one after it if neither is counted.
+            end = number + 1 + (sizes[number - 1] == sizes[number + 1] == inf)
+            del starts[number:end], sizes[number:end]
 
     def _forget_blocks(self) -> None:
         self._starts[:], self._sizes[:] = present_rows(b"", OPEN_END), (inf, 0)

@@ -20,7 +20,17 @@ from typing import Final
 import msgspec
 
 from ostraka.api.packing import pack_more_keys, pack_stream_part
-from ostraka.database.commands import DatabaseStatus, Failure, KeyValue, Range, RangeDone, ReadStatus, Txn
+from ostraka.database.commands import (
+    DatabaseStatus,
+    Failure,
+    KeyValue,
+    ListDeletions,
+    Range,
+    RangeDone,
+    ReadStatus,
+    Txn,
+)
+from ostraka.database.deletions.view import without_hidden
 from ostraka.database.etcd_enums import SortTarget
 from ostraka.database.mvcc import (
     BYTES_PER_ROW_COST,
@@ -370,11 +380,12 @@ class _RangeRead:
         table = member.group.table
         past = query.range_end and 0 < query.revision < revision
         pinned = _PinnedTable(table, member.group.pin(), member.group.pin()) if past else None
+        visible = self._visible(pinned or table)
         rows = ROWS_PER_TURN // 4 if past else ROWS_PER_TURN
         try:
             if pinned is not None and counted is None and is_limited_before_sorting(query):
-                counted = yield from self._count_after_page(pinned, overview)
-            pieces = read_in_pieces(pinned or table, query, revision, compacted, rows, counted)
+                counted = yield from self._count_after_page(visible, overview)
+            pieces = read_in_pieces(visible, query, revision, compacted, rows, counted)
             found = yield from self._collect(pieces)
         finally:
             if pinned is not None:
@@ -401,6 +412,9 @@ class _RangeRead:
                 release_unused_memory()
         return reply.getvalue()
 
+    def _visible(self, table: TableView) -> TableView:
+        return without_hidden(table, self._member.group.query(ListDeletions()))
+
     def _count(self, query: Range, is_needed: bool) -> Generator[None, None, tuple[DatabaseStatus | None, int | None]]:
         """The present status of the store, and the number of keys in the range of this query.
 
@@ -410,7 +424,7 @@ class _RangeRead:
         until = clock.now() + MAX_TURN_TIME
         while True:
             overview: DatabaseStatus | None = self._member.query(ReadStatus())
-            if overview is None or not is_needed or not query.range_end:
+            if overview is None or not is_needed or not query.range_end or self._counts.has_hidden_keys(query):
                 return overview, None
             revision, is_past = overview.revision, query.revision > 0
             if is_past and revision_error(query.revision, revision, overview.compact_revision):
@@ -423,7 +437,7 @@ class _RangeRead:
                     yield
                     until = clock.now() + MAX_TURN_TIME
 
-    def _count_after_page(self, pinned: _PinnedTable, overview: DatabaseStatus) -> Generator[None, None, int | None]:
+    def _count_after_page(self, pinned: TableView, overview: DatabaseStatus) -> Generator[None, None, int | None]:
         """The number of keys in the range at an earlier revision, or None if this member served no page shortly before.
 
         etcd's clients send each request to the next member. So other members have served the pages in between.
@@ -492,10 +506,11 @@ class _StreamedRead(_RangeRead):
             return refused.code, refused.message
         table = member.group.table
         if rest.revision == revision:
-            return (yield from self._send_all(current_rows(table, rest.key, rest.range_end)))
+            return (yield from self._send_all(current_rows(self._visible(table), rest.key, rest.range_end)))
         pinned = _PinnedTable(table, member.group.pin(), member.group.pin())
         try:
-            return (yield from self._send_all(rows_at_revision(pinned, rest.key, rest.range_end, rest.revision)))
+            rows = rows_at_revision(self._visible(pinned), rest.key, rest.range_end, rest.revision)
+            return (yield from self._send_all(rows))
         finally:
             pinned.release()
 

@@ -41,6 +41,7 @@ class Activity:
         member.group.observers.append(self._count_changes)
 
     def _count_changes(self, entry: Entry, outcome: Outcome) -> None:
+        self.deletes += len(outcome.removed_keys)
         for change in outcome.changes:
             if change.new is None:
                 self.deletes += 1

@@ -82,6 +82,7 @@ from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.backup_process import start_export
 from ostraka.server.tasks.corruption_check import CorruptionCheck
+from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
@@ -538,6 +539,7 @@ class Server:
         self.host.start(self._directory)
         self._monitor.start(self.config.name)
         LeaseExpiry(self.host, self.group, self.config.settings.election_timeout).start()
+        DeletionSweeper(self.host, self.group).start()
         AutoCompaction(self.member, self.config.retention).start()
         self.corruption_check.start()
         reserves = disk_space.Reserves(self.config.directories, self.disk.run_later)

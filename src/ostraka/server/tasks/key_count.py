@@ -56,6 +56,8 @@ class KeyCount:
         for change in outcome.changes:
             if (change.old is None or change.new is None) and _FIRST_ROW + change.key < self._next_row:
                 self._count += 1 if change.old is None else -1
+        for key in outcome.removed_keys:
+            self._count -= _FIRST_ROW + key < self._next_row
 
     def _forget(self) -> None:
         self._count, self._next_row = 0, _FIRST_ROW

@@ -25,6 +25,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
 from ostraka.simulation.cluster.computer import Computer, Crashed
 from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
@@ -233,6 +234,7 @@ class SimulatedMember:
             self._world.judge.began(self.node, group)
         host.start(lifecycle.directory)
         lifecycle.start()
+        DeletionSweeper(host, group).start()
 
     def _failed(self, failure: StorageError) -> None:
         """End the process after a failure. Pending requests are answered first, as in the real server."""

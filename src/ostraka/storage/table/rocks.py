@@ -41,6 +41,9 @@ MEMTABLES_OF_BACKLOG: Final = 8
 FILES_PER_COMPACTION: Final = 8
 """Number of flushed files after which a compaction begins."""
 
+MAX_DELETED_RUN: Final = 50_000
+"""Number of deleted rows next to each other from which a file is compacted at once. A scan skips them in 7 ms."""
+
 FLUSHES_PER_MERGE: Final = 64
 """Number of flushes after which small files of the history are merged. An idle member flushes every 30 s."""
 
@@ -307,6 +310,8 @@ def tuned(cache: Any, memtable: int, max_open_files: int) -> tuple[Any, Any, Any
     common.set_compression_per_level([none, lz4])
     common.set_memtable_whole_key_filtering(True)  # Most lookups are for keys that are not in the memtable.
     common.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
+    if memtable >= MEMTABLE_BYTES:
+        common.add_compact_on_deletion_collector_factory(2 * MAX_DELETED_RUN, MAX_DELETED_RUN, 0.0)
     # The files of the history have no filters, because its rows are only looked up if they exist.
     history = _options(_block_options(cache), memtable, max_open_files)
     history.set_compression_per_level([lz4, lz4])  # RocksDB moves these files without changing them.

@@ -91,6 +91,8 @@ class Election:
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if not self.observers:
             return
+        if outcome.deletions:  # The changes lack deleted keys.
+            self._installed()
         touched: dict[Observer, None] = {}
         for change in outcome.changes:
             for observers in self.observers.containing(change.key):

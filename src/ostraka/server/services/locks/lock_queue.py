@@ -28,6 +28,7 @@ from ostraka.database.commands import (
     LeaseGranted,
     LeaseId,
     LeaseRevoke,
+    ListDeletions,
     Put,
     Range,
     RangeDone,
@@ -36,6 +37,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.deletions.view import without_hidden
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import current_rows, decode_pair
@@ -127,7 +129,8 @@ class LockQueue:
         name.waiters[waiter] = None
         if name.order is None:
             try:
-                name.order = QueueOrder(map(decode_pair, current_rows(self.group.table, *queue_range(waiter.name))))
+                table = without_hidden(self.group.table, self.group.query(ListDeletions()))
+                name.order = QueueOrder(map(decode_pair, current_rows(table, *queue_range(waiter.name))))
             except StorageError as failure:
                 self.host.fail(failure)
                 return None
@@ -155,6 +158,8 @@ class LockQueue:
         if not self._names:
             return
         try:
+            if outcome.deletions:
+                self._installed()
             for change in outcome.changes:
                 for name in self._names.containing(change.key):
                     if name.order is not None:
@@ -165,7 +170,7 @@ class LockQueue:
             abort_all([each.call for each in self.calls], error)  # Any order may be wrong. It ends with its waiters.
 
     def _installed(self) -> None:
-        """Let all waiters check the queue again, since a snapshot has no list of changes."""
+        """Let all waiters check the queue again, since a snapshot or a large deletion has no list of changes."""
         for name in self._names:
             name.order = None
         while self._waiting:

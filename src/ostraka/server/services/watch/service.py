@@ -8,6 +8,7 @@ read holds a bounded number of bytes.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -26,6 +27,7 @@ from ostraka.database.commands import (
     DatabaseStatus,
     HistoryPage,
     KeyValue,
+    ListDeletions,
     MirrorStep,
     RaiseRevision,
     Range,
@@ -36,6 +38,7 @@ from ostraka.database.commands import (
 from ostraka.database.mvcc import OPEN_END, UNREAD
 from ostraka.database.watches.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watches.watch_index import Interval, interval_of
+from ostraka.errors import StorageError
 from ostraka.model.ids import MILLISECOND, Duration, roll
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
@@ -112,6 +115,8 @@ class Watch:
         try:
             if self.member.failed is None and self.watchers.turn():
                 self.schedule()
+        except StorageError as failure:
+            self.member.host.fail(failure)
         except Exception as error:  # noqa: BLE001
             self._abort_streams(error)
 
@@ -125,9 +130,15 @@ class Watch:
             self._installed()  # Revisions were skipped.
         elif outcome.changes:
             try:
-                self.watchers.add_changes(outcome.changes)
+                if outcome.deletions:
+                    self.watchers.add_incomplete_changes(outcome.changes, outcome.deletions)
+                else:
+                    self.watchers.add_changes(outcome.changes)
             except Exception as error:  # noqa: BLE001
                 self._abort_streams(error)
+            self.schedule()
+        if self.watchers.held:
+            self.watchers.release_held(self.member.query(ListDeletions()) or ())
             self.schedule()
 
     def _installed(self) -> None:
@@ -170,6 +181,11 @@ class Watch:
         """The key before this revision; None if it did not exist, or if that revision is compacted."""
         found = self.member.query(Range(key, revision=revision - 1))
         return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None
+
+    def pack(self, changes: Sequence[Change], event_filter: EventFilter) -> list[bytes]:
+        """Pack a part of a long revision. Small events are joined, since each object costs memory and time."""
+        events = [_event(change, event_filter.prev_kv) for change in event_filter.select(changes)]
+        return [b"".join(events)] if 0 < sum(map(len, events)) < self.member.max_message_bytes // 2 else events
 
 
 class StreamWatch(Watcher):
@@ -378,7 +394,7 @@ class WatchStream:
         if not self._member.unread.admit_message(call, size, self.on_drained):
             return None
         watcher.quiet = False
-        self._service.events_sent += len(batch.changes)
+        self._service.events_sent += len(batch.changes) if batch.long is None else batch.long.count
         if watcher.fragment and size >= self._member.max_message_bytes:
             parts = split_watch_response(start, _events(batch, view), self._member.max_message_bytes)
             call.send_all([self.wrap(part) for part in parts])
@@ -421,6 +437,8 @@ class WatchStream:
 
 
 def _events(batch: ChangeBatch, view: EventFilter) -> list[bytes]:
+    if batch.long is not None:
+        return batch.long.events[view]
     return [_event(change, view.prev_kv) for change in view.select(batch.changes)]
 
 

@@ -1,0 +1,125 @@
+"""The rows of `database.mvcc` as they will be when all hidden keys are removed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from heapq import merge
+from itertools import chain
+from typing import Final
+
+from ostraka.database import mvcc
+from ostraka.database.commands import Deletion
+from ostraka.model.machine import Table, TableView
+
+_Rows = Iterator[tuple[bytes, bytes]]
+_LAST_CHANGE: Final = 0xFFFFFFFF  # Stands for the number of a change that is not written yet.
+_LEASE_PREFIX_BYTES: Final = 9
+
+
+def without_hidden(table: TableView, deletions: Sequence[Deletion]) -> TableView:
+    """The table without the hidden keys of these deletions. Both must be from the same moment."""
+    return VisibleRows(table, deletions) if deletions else table
+
+
+def hidden_by(deletions: Sequence[Deletion], key: bytes, row: bytes) -> Deletion | None:
+    """The deletion that has deleted the key with this present row, if any."""
+    for each in deletions:
+        is_older = each.start <= key < each.stop and mvcc.revision_of(row) < each.revision
+        if is_older and (not each.lease or mvcc.decode_pair(row).lease == each.lease):
+            return each
+    return None
+
+
+def needs_copy(deletions: Sequence[Deletion], key: bytes) -> bool:
+    """True if scans find this key only by its row `e`."""
+    return any(not each.lease and each.start <= key < each.stop for each in deletions)
+
+
+class VisibleRows:
+    """A `TableView` without hidden keys. Its history lacks their deletions. A scan must stay in one kind of rows."""
+
+    def __init__(self, table: TableView, deletions: Sequence[Deletion]) -> None:
+        self._rows: Final = table
+        self._deletions: Final = deletions
+
+    def get(self, key: bytes) -> bytes | None:
+        row, kind, name = self._rows.get(key), key[:1], key[1:]
+        if kind == b"c" and row is not None and hidden_by(self._deletions, name, row) is not None:
+            return None
+        if kind == b"d" and row is None and (present := self._rows.get(b"c" + name)) is not None:
+            return self._deletion_row(name, present)
+        return row
+
+    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> _Rows:
+        # All scans of the table begin here, and not in the generators, so that they show the same moment.
+        assert stop is not None
+        kind, scan = start[:1], self._rows.scan
+        if kind == b"c":
+            parts = [scan(first, last, reverse) for first, last in self._parts(start, stop)]
+            return self._visible(chain(*(parts[::-1] if reverse else parts)))
+        rows = scan(start, stop, reverse)
+        if kind == b"d":
+            present = scan(b"c" + start[1:], bytes([stop[0] - 1]) + stop[1:], reverse)
+            return (
+                iter(merge(rows, self._deletion_rows(present), reverse=reverse)) if self._meets(start, stop) else rows
+            )
+        return self._attached(rows) if kind == b"k" else rows
+
+    def _meets(self, start: bytes, stop: bytes) -> bool:
+        return any(start[:1] + each.start < stop and start[1:] < each.stop for each in self._deletions)
+
+    def _parts(self, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
+        """Divide a range of present rows: the rows `e` replace those in deleted ranges."""
+        parts = []
+        for begin, end in sorted([(each.start, each.stop) for each in self._deletions if not each.lease]):
+            first, last = max(start, b"c" + begin), min(stop, b"c" + end)
+            if first < last:
+                parts += [(start, first), (b"e" + first[1:], b"e" + last[1:])]
+                start = last
+        return [part for part in [*parts, (start, stop)] if part[0] < part[1]]
+
+    def _visible(self, rows: _Rows) -> _Rows:
+        for key, row in rows:
+            if hidden_by(self._deletions, key[1:], row) is None:
+                yield b"c" + key[1:], row
+
+    def _deletion_rows(self, present: _Rows) -> _Rows:
+        for key, row in present:
+            if (deleted := self._deletion_row(key[1:], row)) is not None:
+                yield b"d" + key[1:], deleted
+
+    def _deletion_row(self, key: bytes, present: bytes) -> bytes | None:
+        deletion = hidden_by(self._deletions, key, present)
+        return None if deletion is None else mvcc.deletion_row(key, present, deletion.revision, _LAST_CHANGE)
+
+    def _attached(self, rows: _Rows) -> _Rows:
+        for key, row in rows:
+            if self.get(b"c" + key[_LEASE_PREFIX_BYTES:]) is not None:
+                yield key, row
+
+
+class VisibleTable(VisibleRows):
+    """The same as a `Table`, which also keeps the rows `e`. A put needs `Deletions.prepare_put` first."""
+
+    def __init__(self, table: Table, deletions: Sequence[Deletion]) -> None:
+        super().__init__(table, deletions)
+        self._table: Final = table
+
+    def peek(self, key: bytes) -> bytes | None:
+        return self.get(key)
+
+    def summary(self, key: bytes) -> bytes | None:
+        return self._table.summary(key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._table.put(key, value)
+
+    def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
+        self._table.append_with_copy(key, copy, value, summary)
+        if needs_copy(self._deletions, copy[1:]):
+            self._table.put(b"e" + copy[1:], value)
+
+    def delete(self, key: bytes) -> None:
+        self._table.delete(key)
+        if key[:1] == b"c" and needs_copy(self._deletions, key[1:]):
+            self._table.delete(b"e" + key[1:])

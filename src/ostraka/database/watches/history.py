@@ -1,0 +1,59 @@
+"""Pages of the default keyspace's history. A revision may be too long for one page, or still lack deletions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain, takewhile
+from typing import Final
+
+from ostraka.database import mvcc
+from ostraka.database.commands import Deletion, HistoryPage, KeyValue, ReadHistory, RevisionInParts
+from ostraka.database.state import DatabaseState
+from ostraka.model.machine import Change, TableView
+
+LONG_REVISION_PAGES: Final = 8
+"""A revision is long if its number of changes, or the size of its keys, is above the limits of this many pages."""
+
+
+def read_page(table: TableView, query: ReadHistory, state: DatabaseState, pending: Sequence[Deletion]) -> HistoryPage:
+    """Answer the query with whole revisions. A long or incomplete revision has a page of its own."""
+    first, compacted = query.first_revision, state.compact_revision
+    if first < compacted:
+        return HistoryPage([], first - 1, compacted)
+    incomplete = {each.revision for each in pending}
+    changes: list[Change] = []
+    revision = start = size = key_bytes = 0  # `start`: the position of the first change of `revision`.
+    for pair in mvcc.history(table, first):
+        if pair.mod_revision != revision:
+            if changes and (len(changes) >= query.max_changes or size >= query.max_bytes):
+                return HistoryPage(changes, revision, compacted)
+            revision, start, key_bytes = pair.mod_revision, len(changes), 0
+        pages = max((len(changes) - start) / query.max_changes, key_bytes / query.max_bytes)
+        if revision in incomplete or pages >= LONG_REVISION_PAGES:
+            if revision > first:
+                return HistoryPage(changes[:start], revision - 1, compacted)
+            parts = _parts(mvcc.history(table, first), query)
+            return RevisionInParts([], first, compacted, parts, [each for each in pending if each.revision == first])
+        changes.append(_change(pair))
+        size, key_bytes = size + len(pair.key) + len(pair.value), key_bytes + len(pair.key)
+    return HistoryPage(changes, state.revision, compacted)
+
+
+def _parts(pairs: Iterator[KeyValue], query: ReadHistory) -> Iterator[list[Change]]:
+    begun = chain([next(pairs)], pairs)  # The scan begins now, before a compaction can remove rows.
+    return _divided(takewhile(lambda pair: pair.mod_revision == query.first_revision, begun), query)
+
+
+def _divided(pairs: Iterator[KeyValue], query: ReadHistory) -> Iterator[list[Change]]:
+    part, size = [], 0
+    for pair in pairs:
+        part.append(_change(pair))
+        size += len(pair.key) + len(pair.value)
+        if len(part) >= query.max_changes or size >= query.max_bytes:
+            yield part
+            part, size = [], 0
+    yield part
+
+
+def _change(pair: KeyValue) -> Change:
+    return Change(pair.mod_revision, pair.key, None, pair if pair.version else None)

@@ -1,0 +1,113 @@
+"""The services of a member while a large deletion has hidden keys."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ostraka.api import etcd
+from ostraka.api.services import METHODS
+from ostraka.database import commands as c
+from ostraka.model.requests import Request
+from ostraka.server.kv.default import DELETION_CHECK_INTERVAL
+from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
+from ostraka.server.tasks.key_count import KeyCount
+from ostraka.translation.refusals import TIMED_OUT
+from tests.database.test_deletions import use_small_steps
+
+from .scripted import REQUEST_TIMEOUT, World
+
+KV = "/etcdserverpb.KV/"
+KEYS = [b"k%03d" % number for number in range(700)]
+ALL = {"key": b"k", "range_end": b"l"}
+
+
+def do(world, *commands):
+    for command in commands:
+        world.group.propose(Request(c.encode(command)), lambda reply, error: None)
+    world.settle()
+
+
+@pytest.fixture
+def world(monkeypatch):
+    use_small_steps(monkeypatch, rows_per_step=100)
+    made = World()
+    do(made, c.ClusterVersion(c.VERSION_12), c.Txn(success=tuple(c.Put(key, b"v") for key in KEYS)))
+    return made
+
+
+def finish(world):
+    DeletionSweeper(world.host, world.group).start()
+    world.settle()
+    world.host.pass_time(DELETION_CHECK_INTERVAL)
+    world.settle()
+
+
+def watch(world, **fields):
+    request = etcd.WatchRequest(create_request=etcd.WatchCreateRequest(**fields))
+    return world.stream("/etcdserverpb.Watch/Watch", request).heard
+
+
+def count(world, **fields):
+    return etcd.RangeResponse.FromString(world.settled(KV + "Range", etcd.RangeRequest(**ALL, **fields)).body).count
+
+
+def test_reads_see_the_deletion_at_once_and_its_reply_follows(world):
+    metric = KeyCount(world.member)
+    assert count(world, count_only=True) == metric.value() == len(KEYS)
+    outcomes = world.call(KV + "DeleteRange", etcd.DeleteRangeRequest(**ALL))
+    do(world, c.Put(KEYS[500], b"again"), c.Sweep())
+    for is_finished in (False, True):
+        assert bool(outcomes) == is_finished
+        assert [count(world, limit=1, revision=at) for at in (0, 2, 3, 4)] == [1, len(KEYS), 0, 1]
+        parts = world.stream(KV + "RangeStream", etcd.RangeRequest(**ALL))
+        parts.call.half_close()
+        world.deliver()
+        finish(world)
+        assert [kv.version for part in parts.heard for kv in part.range_response.kvs] == [1]
+    assert etcd.DeleteRangeResponse.FromString(outcomes[0].body).deleted == len(KEYS)
+    assert metric.value() == 1
+
+
+def test_without_further_entries_the_call_times_out(world):
+    outcomes = world.call(KV + "DeleteRange", etcd.DeleteRangeRequest(**ALL))
+    for _ in range(3):
+        do(world, c.Sweep())
+        world.host.pass_time(REQUEST_TIMEOUT)
+    world.deliver()
+    assert not outcomes
+    world.host.pass_time(REQUEST_TIMEOUT)
+    world.deliver()
+    assert (outcomes[0].status, outcomes[0].message) == TIMED_OUT
+
+
+def test_only_watches_of_hidden_keys_wait_and_they_get_one_response(world):
+    inside, outside = watch(world, **ALL, prev_kv=True), watch(world, key=b"x")
+    do(world, c.DeleteRange(**ALL), c.Put(b"x", b""), c.Put(KEYS[500], b"again"))
+    late = watch(world, key=b"x", start_revision=1)
+    world.settle()
+    assert [len(each) for each in (inside, outside, late)] == [1, 2, 2]
+    finish(world)
+    _, deleted, put = inside
+    assert sorted((each.kv.key, each.prev_kv.value) for each in deleted.events) == [(key, b"v") for key in KEYS]
+    assert [each.kv.value for each in put.events] == [b"again"]
+
+
+@pytest.mark.parametrize("limit", ["revision_bytes", "previous_bytes"])
+def test_a_watch_ends_at_a_revision_that_is_too_large(world, limit):
+    small = replace(world.watch.limits, history_changes=10, batch_bytes=50, **{limit: 300})
+    world.watch.limits = world.watch.watchers._limits = small
+    everything, one = watch(world, **ALL, prev_kv=True), watch(world, key=KEYS[-1])
+    do(world, c.DeleteRange(**ALL))
+    finish(world)
+    assert [(each.canceled, len(each.events)) for each in everything[1:] + one[1:]] == [(True, 0), (False, 1)]
+
+
+def test_a_lock_is_free_as_soon_as_its_key_is_hidden(world):
+    path = "/v3lockpb.Lock/Lock"
+    do(world, c.LeaseGrant(1, 60), c.LeaseGrant(2, 60), c.Put(b"a", b"", 1))
+    first, second = (world.call(path, METHODS[path].request(name=b"n", lease=lease)) for lease in (1, 2))
+    world.settle()
+    assert first and not second
+    do(world, c.LeaseRevoke(1))
+    assert world.group.query(c.ListDeletions()) and second[0].status == 0

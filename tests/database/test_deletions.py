@@ -73,7 +73,7 @@ def random_command(dice, reference):
     def txn():
         start, end = span()
         operations = [dice.choice([put, read, delete, delete, delete, txn])() for _ in range(dice.randrange(4))]
-        return c.Txn((c.Compare(start, 0, 1, range_end=end),), tuple(operations), tuple(operations[::-1]))
+        return c.Txn((c.Compare(start, end, relation=1),), tuple(operations), tuple(operations[::-1]))
 
     lease = dice.choice([1, 2])
     kinds = [

@@ -103,7 +103,9 @@ def test_a_deletion_keeps_no_large_values(command):
     db = database(keys=30)
     with at_most(8):
         db.do(command)
-    assert len(db.changes) == 30
+        while db.do(c.Sweep()).more:
+            pass
+    assert len(list(db.table.scan(b"d", b"e"))) == 30
 
 
 def test_the_keys_of_a_lease_count(low_limits):

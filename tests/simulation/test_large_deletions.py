@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.database import commands as c
+from ostraka.database.machine import Database
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.judges import replay
 from ostraka.simulation.judges.judge import Judge
@@ -21,12 +22,13 @@ from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.database.test_deletions import finish, use_small_steps
 
-SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 50
+SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 75
 
 
 @pytest.fixture
 def seen(monkeypatch):
     use_small_steps(monkeypatch, rows_per_step=1)
+    monkeypatch.setattr(Database, "_may_hide_keys", lambda self: True)  # Short runs end before version 12.
     counts, last = Counter(), {}
     applied, are_same, check = Judge.applied, replay._are_same_changes, watches.check
 

@@ -82,6 +82,7 @@ class DefaultKV(KeyspaceKV):
         self._member: Final = member
         self._reservations: Final = reservations
         self._tally: Final = member.tally("/etcdserverpb.KV/Range")
+        self._prefetcher: Final = member.host.store.prefetcher
         self._levels: Final = Levels(member)
         self._ranges: Final = RangeReader(member)
         self._points: Final = ReadBatches(self._answer_points)
@@ -205,7 +206,10 @@ class DefaultKV(KeyspaceKV):
             if read is None or read.revision or (level is None and not read.serializable):
                 return None
             keys.append(read.key)
-        state = member.query(ReadCurrent(keys))
+        query, prefetcher = ReadCurrent(keys), self._prefetcher
+        if prefetcher is not None and prefetcher.is_cold(arrived) and prefetcher.probe(partial(member.query, query)):
+            return None
+        state = member.query(query)
         if state is None:
             return None
         revision, rows = state

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from ostraka.api import etcd
@@ -14,6 +15,7 @@ from ostraka.database.etcd_enums import SortOrder
 from ostraka.database.mvcc import is_filtered, range_error
 from ostraka.database.txn import has_puts, is_read_only, txn_error
 from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.server.kv.cold_reads import after_loading
 from ostraka.server.kv.default import DefaultKV
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, parse_read
 from ostraka.server.kv.levels import read_served_by
@@ -50,6 +52,7 @@ class KV:
 
     def __init__(self, member: Member, reservations: Reservations) -> None:
         self.member: Final = member
+        self._prefetcher: Final = member.host.store.prefetcher
         self._default: Final = DefaultKV(member, reservations)
         self._sharded: Final = ShardedKV(member)
 
@@ -77,7 +80,10 @@ class KV:
         """Read one key or many."""
         if read.query is not None and (failure := range_error(read.query)) is not None:
             return failure
-        return self._keyspace(rpc).read(rpc, read)
+        keyspace, prefetcher = self._keyspace(rpc), self._prefetcher
+        if prefetcher is not None and prefetcher.is_cold(rpc.call.connection.now):
+            return after_loading(prefetcher, rpc, read.as_range(), partial(keyspace.read, rpc, read))
+        return keyspace.read(rpc, read)
 
     def range_stream(self, rpc: Rpc, read: Read) -> Result | Steps[Result]:
         """Read a range of the default keyspace, and answer with a stream of its parts."""
@@ -102,7 +108,10 @@ class KV:
         if (refused := txn_error(command, member.max_txn_ops)) is not None:
             raise CallRefused(refused.failure, refused.detail)
         if only_reads:
-            return self._keyspace(rpc).query(rpc, command, serializable)
+            keyspace, prefetcher = self._keyspace(rpc), self._prefetcher
+            if prefetcher is not None and prefetcher.is_cold(rpc.call.connection.now):
+                return after_loading(prefetcher, rpc, command, partial(keyspace.query, rpc, command, serializable))
+            return keyspace.query(rpc, command, serializable)
         if member.may_lack_space() and has_puts(command) and member.lacks_space(rpc.call, rpc.size, rpc.keyspace):
             return NO_SPACE
         rpc.check_size()

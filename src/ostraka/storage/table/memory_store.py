@@ -26,6 +26,7 @@ class MemoryStore:
 
     def __init__(self, post: Post, misses_before_index: int = UNLIMITED) -> None:
         self.misses_before_index: Final = misses_before_index
+        self.prefetcher: Final[None] = None
         self._post: Final = post
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []

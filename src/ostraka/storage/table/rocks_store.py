@@ -19,6 +19,7 @@ from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.table.families import Families
+from ostraka.storage.table.prefetch import Prefetcher
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, Compactor, new_cache, require_known_format, tuned
 from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.storage.table.table import Compacted, Flushed, Table
@@ -118,8 +119,10 @@ class RocksStore(RocksReader):
         threads: int = 2,
     ) -> None:
         """Open the database in `path`, or create it. Raises Corruption, NewerFormat, StorageError."""
+        self.prefetcher: Final = Prefetcher(post)
         self._post: Final = post
         self._observe: Final = observe
+        self._memtable: Final = memtable
         self._most_unflushed: Final = 4 * memtable
         self._written = self._flushed = 0  # Bytes of all commits, and of those before the last flush.
         self._has_room = False  # True after `stalled` has returned False, until the next write.
@@ -157,6 +160,11 @@ class RocksStore(RocksReader):
             self._flush_db()
         self._flusher: Final = ThreadPoolExecutor(1, "ostraka-flush")
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
+
+    def read(self, key: bytes) -> bytes | None:
+        if self.prefetcher.is_probing:
+            self.prefetcher.require_in_memory(self._families.family_of(key), key)
+        return RocksReader.read(self, key)
 
     def table(self, prefix: bytes, cache_size: int = 0) -> Table:
         return Table(self, prefix, cache_size)
@@ -250,6 +258,7 @@ class RocksStore(RocksReader):
         self._rewriting.begin(compacted)
 
     def close(self) -> None:
+        self.prefetcher.close()
         self._flusher.shutdown()
         try:
             self._flush_db()
@@ -266,6 +275,8 @@ class RocksStore(RocksReader):
                 writes.put(key, value, handle_of(key))
         self._has_room = False
         self._written += writes.size_in_bytes()
+        if self._written - self._flushed > self._memtable // 2:  # RocksDB may soon flush by itself.
+            self._rewriting.writeback.expect_files()
         try:
             self._families.common.write(writes, self._options)
         except Exception as error:

@@ -12,11 +12,14 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.storage.table.backing import Backing, Batch, Pair, Pinned, StoredRows, successor, without_prefix
 from ostraka.storage.table.row_cache import UNKNOWN, RowCache
+
+if TYPE_CHECKING:
+    from ostraka.storage.table.prefetch import Prefetcher
 
 TABLE_DIRECTORY: Final = "table"
 """The store's directory in the data directory of a member."""
@@ -35,6 +38,10 @@ After a StorageError, the store accepts no more writes."""
 
 class Store(Backing, Protocol):
     """All tables of a process. A prefix may not begin with another prefix, with a zero byte, or with 0xff."""
+
+    @property
+    def prefetcher(self) -> Prefetcher | None:
+        """None if all rows are in memory."""
 
     def table(self, prefix: bytes, cache_size: int = 0) -> Table:
         """The table of the keys that begin with `prefix`. Its keys are without the prefix.

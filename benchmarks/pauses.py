@@ -1,0 +1,184 @@
+"""Measures how long other clients wait while members do long work.
+
+    build/compiled/bin/python benchmarks/pauses.py [--only upkeep,cold,deletion] [--keys 1000000] [--rate 4000]
+
+Another process sends requests at a fixed rate, whether answers come or not. Latency counts from the planned time.
+
+upkeep    Three members with 200 MB get `--rate` puts/s: alone, and during a compaction, a backup and a snapshot.
+cold      One member with `--keys` keys gets 200 gets/s of one key, while 64 callers read random keys, or one reads
+          pages. Its files are evicted from the kernel's cache five times a second, as if they were far larger than it.
+deletion  The same member gets 200 puts/s, while all these keys are deleted. Every second put is in their range.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import gc
+import multiprocessing
+import os
+import random
+import subprocess
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+import catching_up
+from backups import save
+from filling import VALUES, fill, key
+from hostile import leader
+from versus.usage import describe_machine, memory_kib
+
+from ostraka.client import AsyncClient, Client
+from ostraka.harness.cluster import Cluster
+
+LOW_RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
+Call = Callable[[AsyncClient], Awaitable[object]]
+
+
+async def put(client: AsyncClient) -> None:
+    await client.put(b"other/%d" % random.randrange(10_000), random.choice(VALUES))
+
+
+async def put_anywhere(client: AsyncClient) -> None:
+    await client.put(random.choice([b"", b"other/"]) + key(random.randrange(10_000)), random.choice(VALUES))
+
+
+async def get(client: AsyncClient) -> None:
+    await client.get(key(0))
+
+
+def send(endpoints: list[str], call: Call, rate: int, pipe: Connection) -> None:
+    """Send calls until the pipe has a message, and answer with their latencies."""
+    took: list[float] = []
+
+    async def timed(client: AsyncClient, due: float) -> None:
+        await call(client)
+        took.append(time.monotonic() - due)
+
+    async def run() -> None:
+        async with AsyncClient(endpoints, timeout=120) as client, asyncio.TaskGroup() as calls:
+            await call(client)
+            pipe.send(None)
+            due = time.monotonic()
+            while not pipe.poll():
+                while due < time.monotonic():
+                    calls.create_task(timed(client, due))
+                    due += 1 / rate
+                await asyncio.sleep(max(due - time.monotonic(), 0.001))
+
+    gc.disable()
+    asyncio.run(run())
+    pipe.send(sorted(took))
+
+
+@contextlib.contextmanager
+def row(name: str, endpoints: list[str], call: Call, rate: int) -> Iterator[list[str]]:
+    """Print the latency of the calls during a block, and the notes that the block adds."""
+    context = multiprocessing.get_context("spawn")
+    here, there = context.Pipe()
+    sender = context.Process(target=send, args=(endpoints, call, rate, there), daemon=True)
+    sender.start()
+    there.close()
+    here.recv()
+    notes: list[str] = []
+    began = time.monotonic()
+    yield notes
+    seconds = time.monotonic() - began
+    here.send(None)
+    took = here.recv()
+    sender.join()
+    cells = " | ".join(f"{1000 * took[int(part * (len(took) - 1))]:.1f}" for part in (0.5, 0.99, 0.999, 1))
+    print(f"| {name} | {seconds:.1f} | {cells} | {', '.join(notes)} |", flush=True)
+
+
+def upkeep(cluster: Cluster, rate: int) -> None:
+    catching_up.fill(cluster.endpoints, 20_000, 10_000)
+    first = leader(cluster)
+    with Client([first.endpoint], timeout=120) as client, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
+        with row("flushes", [first.endpoint], put, rate):
+            time.sleep(20)
+        with row("a compaction of the history", [first.endpoint], put, rate):
+            client.compact(client.status().revision, physical=True)
+        with row("a backup", [first.endpoint], put, rate):
+            subprocess.run(save(first, Path(memory) / "backup.db"), check=True, capture_output=True)
+        with row("a snapshot for a new member", [first.endpoint], put, rate):
+            catching_up.by_a_snapshot(cluster)
+
+
+async def read_cold(cluster: Cluster, call: Call, callers: int) -> str:
+    end, count = time.monotonic() + COLD_SECONDS, 0
+
+    async def read(client: AsyncClient) -> None:
+        nonlocal count
+        while time.monotonic() < end:
+            await call(client)
+            count += 1
+
+    async def evict() -> None:
+        while time.monotonic() < end:
+            for path in cluster.directory.rglob("*.sst"):
+                with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            await asyncio.sleep(0.2)
+
+    async with AsyncClient(cluster.endpoints, timeout=60) as client:
+        await asyncio.gather(evict(), *(read(client) for _ in range(callers)))
+    return f"{count / COLD_SECONDS:,.0f} reads/s"
+
+
+def cold(cluster: Cluster, keys: int) -> None:
+    async def page(client: AsyncClient) -> None:
+        async for _ in client.scan(prefix=key(random.randrange(keys))[:-5]):
+            pass
+
+    with row("no work", cluster.endpoints, get, LOW_RATE):
+        time.sleep(COLD_SECONDS)
+    with row("gets from the disk", cluster.endpoints, get, LOW_RATE) as notes:
+        notes.append(asyncio.run(read_cold(cluster, lambda c: c.get(key(random.randrange(keys))), COLD_CALLERS)))
+    with row("ranges from the disk", cluster.endpoints, get, LOW_RATE) as notes:
+        notes.append(asyncio.run(read_cold(cluster, page, 1)))
+
+
+def deletion(cluster: Cluster) -> None:
+    pid = cluster.nodes[0].pid
+    assert pid is not None
+    with Client(cluster.endpoints, timeout=120) as client:
+        with row("a deletion", cluster.endpoints, put_anywhere, LOW_RATE) as notes:
+            before = memory_kib(pid)[1] >> 10
+            notes.append(f"{client.delete(prefix='key/').deleted:,} keys")
+            notes.append(f"peak memory from {before} to {memory_kib(pid)[1] >> 10} MiB")
+        with row("a read of the deleted range", cluster.endpoints, put, LOW_RATE):
+            list(client.scan(prefix="key/", keys_only=True))
+            time.sleep(1)
+
+
+def main() -> None:
+    """Print one table."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", default="upkeep,cold,deletion")
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--rate", type=int, default=4000)
+    options, flags = parser.parse_args(), ("--log-level", "warn")
+    with tempfile.TemporaryDirectory() as directory:
+        print(describe_machine(Path(directory)))
+        print("| during | seconds | p50, ms | p99 | p99.9 | longest | |\n|---|---:|---:|---:|---:|---:|---|")
+        if "upkeep" in options.only:
+            with Cluster(Path(directory) / "three", 3, flags=flags) as cluster:
+                cluster.start()
+                upkeep(cluster, options.rate)
+        if options.only != "upkeep":
+            with Cluster(Path(directory) / "one", 1, flags=flags) as cluster:
+                fill(cluster, options.keys)
+                cluster.start()
+                if "cold" in options.only:
+                    cold(cluster, options.keys)
+                if "deletion" in options.only:
+                    deletion(cluster)
+
+
+if __name__ == "__main__":
+    main()

@@ -7,11 +7,14 @@ import errno
 import os
 import re
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final, Self
 
 if sys.platform != "win32":
     import fcntl
+
+MAX_UNSYNCED_BYTES: Final = 2 << 20  # See `WholeFile.write_evenly`.
 
 
 class WholeFile:
@@ -49,6 +52,15 @@ class WholeFile:
         with contextlib.suppress(OSError):  # Data that is still in the buffer is not needed.
             self.file.close()
         self.temporary.unlink(missing_ok=True)
+
+    def write_evenly(self, pieces: Iterable[bytes]) -> None:
+        """Write with many small syncs. One large sync would delay the log of a member on this disk. Raises OSError."""
+        synced = 0
+        for piece in pieces:
+            self.file.write(piece)
+            if self.file.tell() >= synced + MAX_UNSYNCED_BYTES:
+                os.fsync(self.file.fileno())
+                synced = self.file.tell()
 
     def finish(self, replaces: bool = True) -> int:
         """Make the file durable under its name, and return its size. Raises OSError.

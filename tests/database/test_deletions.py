@@ -11,6 +11,7 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.database import error_messages, mvcc
 from ostraka.database.deletions import steps
+from ostraka.database.deletions.view import without_hidden
 from ostraka.database.digest import TrackedTable, digest_of
 from ostraka.database.machine import Database
 from ostraka.database.rows.table import MvccTable
@@ -111,6 +112,9 @@ def compare_with_the_model(seed, seen):
         everything = c.Range(*ALL, revision=dice.choice([0, max(1, reference.revision - dice.randrange(5))]))
         assert plain(store.database.read(everything, store.table)) == reference.execute(everything), (seed, command)
         pending = store.database.read(c.ListDeletions(), store.table)
+        paced = without_hidden(store.table, pending, with_gaps=True)
+        found = mvcc.read(paced, everything, reference.revision, reference.compacted)
+        assert plain(found) == reference.execute(everything), (seed, command)
         seen.update(several=len(pending) > 1, of_a_lease=any(each.lease for each in pending))
         seen.update(in_one_revision=len({each.revision for each in pending}) < len(pending))
         if dice.random() < 0.3:
@@ -169,6 +173,19 @@ def test_no_command_reads_all_keys_of_a_deletion():
         store.table.scanned = 0
         store.do(command)
         assert store.table.scanned < 10, command
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_long_read_pauses_among_deleted_keys(is_removed):
+    store = filled()
+    store.do(c.LeaseGrant(1, 9))
+    store.do(c.Txn(success=tuple(c.Put(key, b"", 1) for key in KEYS)))
+    revision = store.do(c.LeaseRevoke(1)).revision
+    if is_removed:
+        finish(store)
+    table = without_hidden(store.table, store.database.read(c.ListDeletions(), store.table), with_gaps=True)
+    pauses = mvcc.read_in_pieces(table, c.Range(*ALL, revision=revision * is_removed), revision + 1, 0, 4)
+    assert len(list(pauses)) == 3
 
 
 def test_a_repeated_request_deletes_nothing_and_gets_the_count_while_it_is_kept(monkeypatch):

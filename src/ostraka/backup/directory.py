@@ -91,7 +91,7 @@ class BackupDirectory:
         end, content = make()
         path = self._path / f"{self._prefix}{now.strftime(_TIME_FORMAT)}{end}{self._suffix}"
         with WholeFile(path, f"{self._prefix}unfinished") as new:
-            new.file.writelines(self._check_free_space(content))
+            new.write_evenly(self._check_free_space(content))
             size = new.finish()
         for old in self.backups(now)[: -self._keep]:
             old.path.unlink(missing_ok=True)

@@ -49,6 +49,9 @@ PAIR_BYTES: Final = 100
 MAX_POINT_READ_BYTES: Final = 4 << 20
 """Size in bytes after which `rows_of` reads no further row."""
 
+GAP: Final = b""
+"""Stands for a row that a scan has skipped, so that its reader can pause among very many deleted keys."""
+
 UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
 """A placeholder for a key's previous pair that was not read, or not kept. Only this pair has an empty key."""
 MAX_KEPT_VALUE_BYTES: Final = 1 << 10
@@ -384,7 +387,7 @@ def present_rows(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
 
 
 def rows_at_revision(
-    table: TableView, key: bytes, range_end: bytes, revision: int, reverse: bool = False
+    table: TableView, key: bytes, range_end: bytes, revision: int, reverse: bool = False, with_gaps: bool = False
 ) -> Iterator[bytes]:
     """The rows of the keys in a range at an earlier revision, in the order of keys."""
     last = encode_change_id(revision, 0xFFFFFFFF)
@@ -393,8 +396,10 @@ def rows_at_revision(
         row = newest
         while row is not None and row[_CHANGE_ID:_LINKS] > last:
             row = _earlier_row(table, row, last)
-        if row is not None and decode_pair(row).version:
+        if row and decode_pair(row).version:
             yield row
+        elif with_gaps:
+            yield GAP
 
 
 def last_changes(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
@@ -469,7 +474,7 @@ def read_in_pieces(
     past = query.revision if 0 < query.revision < revision else 0
     reverse = known_count is not None and _wants_last_keys(query)
     if past:
-        found = rows_at_revision(table, query.key, query.range_end, past, reverse)
+        found = rows_at_revision(table, query.key, query.range_end, past, reverse, with_gaps=True)
     else:
         found = current_rows(table, query.key, query.range_end, reverse)
     wanted = UNLIMITED_ROWS
@@ -482,7 +487,7 @@ def read_in_pieces(
     count = size = 0
     left = rows_per_piece
     for row in found:
-        if count < wanted:
+        if row and count < wanted:
             pair = decode_pair(row)
             if not filtered or matches_filters(query, pair):
                 if query.keys_only and not by_value:
@@ -495,9 +500,9 @@ def read_in_pieces(
                     _sort(query, pairs)
                     del pairs[query.limit + 1 :]
                     size = sum([PAIR_BYTES + len(each.key) + len(each.value) for each in pairs])
-        elif known_count is not None:
+        elif known_count is not None and count >= wanted:
             break
-        count += 1
+        count += bool(row)
         left -= 1 + len(row) // BYTES_PER_ROW_COST
         if left <= 0:
             left = rows_per_piece

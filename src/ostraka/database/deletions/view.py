@@ -16,9 +16,12 @@ _LAST_CHANGE: Final = 0xFFFFFFFF  # Stands for the number of a change that is no
 _LEASE_PREFIX_BYTES: Final = 9
 
 
-def without_hidden(table: TableView, deletions: Sequence[Deletion]) -> TableView:
-    """The table without the hidden keys of these deletions. Both must be from the same moment."""
-    return VisibleRows(table, deletions) if deletions else table
+def without_hidden(table: TableView, deletions: Sequence[Deletion], with_gaps: bool = False) -> TableView:
+    """The table without the hidden keys of these deletions. Both must be from the same moment.
+
+    `with_gaps`: scans return `mvcc.GAP` for each row that they skip.
+    """
+    return VisibleRows(table, deletions, with_gaps) if deletions else table
 
 
 def hidden_by(deletions: Sequence[Deletion], key: bytes, row: bytes) -> Deletion | None:
@@ -38,7 +41,8 @@ def needs_copy(deletions: Sequence[Deletion], key: bytes) -> bool:
 class VisibleRows:
     """A `TableView` without hidden keys. Its history lacks their deletions. A scan must stay in one kind of rows."""
 
-    def __init__(self, table: TableView, deletions: Sequence[Deletion]) -> None:
+    def __init__(self, table: TableView, deletions: Sequence[Deletion], with_gaps: bool = False) -> None:
+        self._with_gaps: Final = with_gaps
         self._rows: Final = table
         self._deletions: Final = deletions
 
@@ -59,14 +63,12 @@ class VisibleRows:
             return self._visible(chain(*(parts[::-1] if reverse else parts)))
         rows = scan(start, stop, reverse)
         if kind == b"d":
-            present = scan(b"c" + start[1:], bytes([stop[0] - 1]) + stop[1:], reverse)
-            return (
-                iter(merge(rows, self._deletion_rows(present), reverse=reverse)) if self._meets(start, stop) else rows
-            )
+            met = [each for each in self._deletions if b"d" + each.start < stop and start < b"d" + each.stop]
+            if met:
+                first = max(start[1:], min([each.start for each in met]))
+                last = min(stop, b"d" + max([each.stop for each in met]))[1:]
+                return iter(merge(rows, self._deletion_rows(scan(b"c" + first, b"c" + last, reverse)), reverse=reverse))
         return self._attached(rows) if kind == b"k" else rows
-
-    def _meets(self, start: bytes, stop: bytes) -> bool:
-        return any(start[:1] + each.start < stop and start[1:] < each.stop for each in self._deletions)
 
     def _parts(self, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
         """Divide a range of present rows: the rows `e` replace those in deleted ranges."""
@@ -82,11 +84,15 @@ class VisibleRows:
         for key, row in rows:
             if hidden_by(self._deletions, key[1:], row) is None:
                 yield b"c" + key[1:], row
+            elif self._with_gaps:
+                yield b"c" + key[1:], mvcc.GAP
 
     def _deletion_rows(self, present: _Rows) -> _Rows:
         for key, row in present:
             if (deleted := self._deletion_row(key[1:], row)) is not None:
                 yield b"d" + key[1:], deleted
+            elif self._with_gaps:
+                yield b"d" + key[1:], mvcc.GAP
 
     def _deletion_row(self, key: bytes, present: bytes) -> bytes | None:
         deletion = hidden_by(self._deletions, key, present)

@@ -413,7 +413,7 @@ class _RangeRead:
         return reply.getvalue()
 
     def _visible(self, table: TableView) -> TableView:
-        return without_hidden(table, self._member.group.query(ListDeletions()))
+        return without_hidden(table, self._member.group.query(ListDeletions()), with_gaps=True)
 
     def _count(self, query: Range, is_needed: bool) -> Generator[None, None, tuple[DatabaseStatus | None, int | None]]:
         """The present status of the store, and the number of keys in the range of this query.
@@ -509,7 +509,7 @@ class _StreamedRead(_RangeRead):
             return (yield from self._send_all(current_rows(self._visible(table), rest.key, rest.range_end)))
         pinned = _PinnedTable(table, member.group.pin(), member.group.pin())
         try:
-            rows = rows_at_revision(self._visible(pinned), rest.key, rest.range_end, rest.revision)
+            rows = rows_at_revision(self._visible(pinned), rest.key, rest.range_end, rest.revision, with_gaps=True)
             return (yield from self._send_all(rows))
         finally:
             pinned.release()
@@ -522,7 +522,7 @@ class _StreamedRead(_RangeRead):
         left = ROWS_PER_TURN
         for row in rows:
             if left <= 0:
-                if len(pairs) < wanted:
+                if 0 < len(pairs) < wanted:
                     if not self._send(pairs):
                         return TOO_MANY_REQUESTS
                     wanted -= len(pairs)
@@ -530,6 +530,8 @@ class _StreamedRead(_RangeRead):
                 yield
                 left = ROWS_PER_TURN
             left -= 1 + len(row) // BYTES_PER_ROW_COST
+            if not row:
+                continue  # A gap.
             if len(pairs) < wanted:
                 pair = decode_pair(row)
                 pairs.append(msgspec.structs.replace(pair, value=b"") if self._query.keys_only else pair)

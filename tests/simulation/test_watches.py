@@ -8,12 +8,13 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Callable
-from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from ostraka.database import commands, machine, mvcc
+from ostraka.database import commands, machine
 from ostraka.database.watches import watch as watching
+from ostraka.database.watches.history import read_page
 from ostraka.database.watches.watch import ChangeBatch, Watcher, Watchers
 from ostraka.database.watches.watch_index import WatchedRange
 from ostraka.server.services.watch.service import Watch, WatchStream
@@ -84,15 +85,11 @@ def repeats_the_last_revision_after_a_reconnect(patch: Patch) -> None:
 
 
 def truncates_history_within_a_revision(patch: Patch) -> None:
-    def piece(table: Any, first: int, most: int, size: int) -> tuple[list[commands.KeyValue], int | None]:
-        pairs = []
-        for pair in mvcc.history(table, first):
-            pairs.append(pair)
-            if len(pairs) >= most:
-                return pairs, pair.mod_revision
-        return pairs, None
+    def mutant(table, query, state, pending):
+        page = read_page(table, query, state, pending)
+        return replace(page, changes=page.changes[: query.max_changes])
 
-    patch.setattr(machine.mvcc, "read_history", piece)
+    patch.setattr(machine, "read_page", mutant)
 
 
 def announces_progress_too_early(patch: Patch) -> None:
@@ -104,16 +101,10 @@ def ignores_an_installed_snapshot(patch: Patch) -> None:
 
 
 def ignores_a_compaction(patch: Patch) -> None:
-    history = machine.Database._history
+    def mutant(table, query, state, pending):
+        return read_page(table, query, replace(state, compact_revision=-1), pending)
 
-    def mutant(database: Any, query: commands.ReadHistory) -> commands.HistoryPage:
-        compacted, database._state.compact_revision = database._state.compact_revision, -1
-        try:
-            return history(database, query)
-        finally:
-            database._state.compact_revision = compacted
-
-    patch.setattr(machine.Database, "_history", mutant)
+    patch.setattr(machine, "read_page", mutant)
 
 
 def skips_unsent_events(patch: Patch) -> None:

@@ -13,7 +13,7 @@ from ostraka.errors import StorageError
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.steps import Result, Steps, Wait
 from ostraka.sharding.routing import owner_of
-from ostraka.storage.table.prefetch import Prefetcher
+from ostraka.storage.table.table import Prefetcher
 
 MAX_LOADS_PER_KEY: Final = 16
 """A read at an earlier revision follows links from row to row. And a damaged row never gets into memory."""

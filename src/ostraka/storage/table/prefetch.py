@@ -18,22 +18,20 @@ from typing import Any, Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Instant
 from ostraka.storage.disk import Post
+from ostraka.storage.table.table import Load
 
 THREADS: Final = 8
 MAX_WAITING_LOADS = 4096  # Above it, the event loop reads by itself, which slows down the clients.
 CHECK_INTERVAL: Final = 2 * MILLISECOND  # Minimum time between two checks for reads from the disk.
 COLD_TIME: Final = 2 * SECOND  # Threads are used for this time after the last read from the disk.
 
-Load = Callable[[Callable[[], None]], None]
-"""Loads a row, and then calls its argument in the event loop."""
-
 
 class _NotInMemory(Exception):
     """Ends a probe. Its arguments are a family and a key."""
 
 
-class Prefetcher:
-    """Finds and loads the rows for which a read would wait. Results never depend on it."""
+class RocksPrefetcher:
+    """The `table.Prefetcher` of a store on RocksDB."""
 
     def __init__(self, post: Post) -> None:
         self.is_probing = False  # While it is true, the store calls `require_in_memory` before each read of a row.
@@ -45,7 +43,6 @@ class Prefetcher:
         self._cold_until: Instant = 0
 
     def is_cold(self, now: Instant) -> bool:
-        """True if this process has read from the disk recently."""
         if now >= self._next_check:
             self._next_check = now + CHECK_INTERVAL
             if (blocks := _blocks_read()) != self._blocks:
@@ -53,7 +50,6 @@ class Prefetcher:
         return now < self._cold_until and self._waiting < MAX_WAITING_LOADS
 
     def probe(self, read: Callable[[], object]) -> Load | None:
-        """Run a read without side effects up to the first row that is not in memory. Returns the load of this row."""
         self.is_probing = True
         try:
             read()

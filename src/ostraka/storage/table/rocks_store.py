@@ -19,7 +19,7 @@ from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.table.families import Families
-from ostraka.storage.table.prefetch import Prefetcher
+from ostraka.storage.table.prefetch import RocksPrefetcher
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, Compactor, new_cache, require_known_format, tuned
 from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.storage.table.table import Compacted, Flushed, Table
@@ -119,7 +119,7 @@ class RocksStore(RocksReader):
         threads: int = 2,
     ) -> None:
         """Open the database in `path`, or create it. Raises Corruption, NewerFormat, StorageError."""
-        self.prefetcher: Final = Prefetcher(post)
+        self.prefetcher: Final = RocksPrefetcher(post)
         self._post: Final = post
         self._observe: Final = observe
         self._memtable: Final = memtable

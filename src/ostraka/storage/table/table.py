@@ -12,14 +12,12 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.ids import Instant
 from ostraka.storage.table.backing import Backing, Batch, Pair, Pinned, StoredRows, successor, without_prefix
 from ostraka.storage.table.row_cache import UNKNOWN, RowCache
-
-if TYPE_CHECKING:
-    from ostraka.storage.table.prefetch import Prefetcher
 
 TABLE_DIRECTORY: Final = "table"
 """The store's directory in the data directory of a member."""
@@ -34,6 +32,19 @@ Compacted = Callable[[OstrakaError | None], None]
 """Called later in the event loop when a compaction is done: with None, or with the error.
 
 After a StorageError, the store accepts no more writes."""
+
+Load = Callable[[Callable[[], None]], None]
+"""Loads a row, and then calls its argument in the event loop."""
+
+
+class Prefetcher(Protocol):
+    """Finds and loads the rows for which a read would wait. Results never depend on it."""
+
+    def is_cold(self, now: Instant) -> bool:
+        """True if this process has read from the disk recently."""
+
+    def probe(self, read: Callable[[], object]) -> Load | None:
+        """Run a read without side effects up to the first row that is not in memory. Returns the load of this row."""
 
 
 class Store(Backing, Protocol):

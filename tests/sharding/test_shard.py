@@ -30,7 +30,7 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.groups import shard as shards
-from ostraka.sharding.groups.execution import NO_LEASES, with_revision
+from ostraka.sharding.groups.execution import with_revision
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 
@@ -270,10 +270,10 @@ def test_a_txn_without_changes_reports_its_own_revision(shard):
     ("command", "failure"),
     [
         (c.Put(b""), error_messages.EMPTY_KEY),
-        (c.Put(b"a", lease=7), NO_LEASES),
+        (c.Put(b"a", lease=7), error_messages.LEASE_NOT_FOUND),
         (c.Put(b"a", ignore_value=True), error_messages.KEY_NOT_FOUND),
         (c.DeleteRange(b""), error_messages.EMPTY_KEY),
-        (c.Txn((), (c.Put(b"a", lease=7),)), NO_LEASES),
+        (c.Txn((), (c.Put(b"a", lease=7),)), error_messages.LEASE_NOT_FOUND),
         (c.Txn((), (c.Put(b"a"), c.Put(b"a"))), error_messages.DUPLICATE_KEY),
         (c.Txn((), (c.Put(b"a"), c.Range(b"a", revision=11))), error_messages.FUTURE_REVISION),
     ],

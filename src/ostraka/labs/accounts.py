@@ -16,6 +16,7 @@ from ostraka.model.requests import Entry, Request, unpack
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding import commands
+from ostraka.sharding.commands import bytes_of
 from ostraka.sharding.steps import Ask, Work
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.commit_times import CommitTimes
@@ -113,7 +114,7 @@ class Accounts(Clients):
         if name == "ledger":
             self.decision = _words(reply)
         elif isinstance(command, commands.Prepare) and isinstance(reply, commands.Prepared):
-            self._locks[name] = "".join([(each.value or b"").decode() for each in command.writes])
+            self._locks[name] = "".join([bytes_of(each.value).decode() for each in command.writes])
         elif isinstance(command, commands.Prepare):
             label = Label("Prepare", "refused", False)
         self._messages.append((f"n{sender}", name, label))
@@ -265,7 +266,7 @@ def _words(said: Any) -> str:
     """A command or a reply in a few words."""
     match said:
         case commands.Prepare():
-            writes = [f"{each.key.decode()}={(each.value or b'').decode()}" for each in said.writes]
+            writes = [f"{each.key.decode()}={bytes_of(each.value).decode()}" for each in said.writes]
             return f"Prepare({', '.join(writes)})"
         case commands.Outcome(timestamp):
             return f"committed at {timestamp}" if timestamp else "aborted"

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from ostraka.database.commands import LeaseId
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId
 from ostraka.sharding.commands import (
@@ -21,6 +22,7 @@ from ostraka.sharding.commands import (
     BatchPrepared,
     Decide,
     DecideBatch,
+    Leased,
     Outcome,
     OwnedRange,
     Part,
@@ -178,6 +180,7 @@ class Batches:
             tuple(sorted(batch.skipped)),
             tuple(batch.parts.get(self._ledger, ())),
             {place: each.request for place, each in tickets.items() if each.request[0]},
+            _places_by_lease(tickets),
         )
         batch.outcome = None
         for ticket in tickets.values():
@@ -221,6 +224,15 @@ def _parts(ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> dict[Gro
     for key in ticket.reads:
         part_with(key).reads.append(key)
     return parts
+
+
+def _places_by_lease(tickets: dict[int, Ticket]) -> tuple[tuple[LeaseId, tuple[int, ...]], ...]:
+    found: dict[LeaseId, list[int]] = {}
+    for place, ticket in tickets.items():
+        for value in ticket.values.values():
+            if isinstance(value, Leased):
+                found.setdefault(value.lease, []).append(place)
+    return tuple([(lease, tuple(places)) for lease, places in found.items()])
 
 
 def _wait(signal: Signal, timeout: Duration) -> Work[None]:

@@ -23,16 +23,20 @@ from ostraka.database.commands import (
     DeleteRange,
     Failure,
     KeyValue,
+    LeaseGrant,
+    LeaseId,
+    LeaseRenewed,
     Put,
     Range,
     Reply,
     ReserveKeys,
     Response,
+    SessionBegun,
     Txn,
     TxnDone,
     Unsigned,
 )
-from ostraka.model.ids import Count, GroupId, Index
+from ostraka.model.ids import ClusterTime, Count, GroupId, Index
 
 Timestamp = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 """A value of the ledger's clock. The clock counts transactions, and is no time of day. Clients see it as a revision."""
@@ -73,11 +77,32 @@ class KeyRange(NamedTuple):
     end: bytes
 
 
+class Leased(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A value with a lease. `value` None: delete the key only if it has this lease. Since command version 12."""
+
+    value: bytes | None
+    lease: LeaseId
+
+
+Value = bytes | Leased | None
+"""What a transaction writes to a key."""
+
+
+def value_with(value: bytes, lease: LeaseId) -> Value:
+    """The value of a put. `lease` 0: it has none."""
+    return Leased(value, lease) if lease else value
+
+
+def bytes_of(value: Value) -> bytes:
+    """A value without its lease; empty for a deletion."""
+    return (value.value if isinstance(value, Leased) else value) or b""
+
+
 class Write(NamedTuple):
     """A write of one key. `value` None: delete the key."""
 
     key: bytes
-    value: bytes | None
+    value: Value
     sub: Sub  # The number of this change among all changes of the transaction, in all groups.
 
 
@@ -111,6 +136,54 @@ class Decide(Command, frozen=True, tag=1):
     first_start: Timestamp = 0  # The start of the request's first attempt.
 
 
+class SessionRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A request of a session: see `database.sessions`. `user`: its caller, while authentication is enabled."""
+
+    client: Count
+    number: Count
+    acked: Count
+    user: str = ""
+
+
+class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The conditions and effects of a transaction in the ledger's leases and sessions: see `leases`."""
+
+    attached: tuple[LeaseId, ...] = ()  # These leases get keys. They must exist, and must not be ending.
+    grant: LeaseGrant | None = None
+    revoked: tuple[LeaseId, ...] = ()  # These begin to end. They have the conditions of `attached`.
+    emptied: tuple[LeaseId, ...] = ()  # These lose keys. They must have been ending at the transaction's start.
+    is_last: bool = False  # They lose their last keys, and are removed.
+    session: SessionRequest | None = None  # This request must be new.
+    result: Response | Failure | None = None  # The session stores this as its reply, with the commit timestamp.
+
+
+class DecideOnTerms(Decide, frozen=True, tag=15):
+    """A `Decide` that aborts the transaction unless its terms hold. Since command version 12.
+
+    Then the reply is a `Failure` or `Answered`.
+    """
+
+    terms: Terms = Terms()
+
+
+class RenewLeases(Command, frozen=True, tag=16):
+    """Renew these leases, unless they are ending. Reply: `LeaseRenewed`. Since command version 12."""
+
+    ids: tuple[LeaseId, ...]
+
+
+class ExpireLeases(Command, frozen=True, tag=17):
+    """Begin the end of those leases whose deadline has come. Reply: `EntryTime`. Since command version 12."""
+
+    ids: tuple[LeaseId, ...] = ()
+
+
+class BeginSession(Command, frozen=True, tag=18):
+    """As `database.commands.RegisterSession`. Repeated, it begins another session. Since command version 12."""
+
+    nonce: Unsigned
+
+
 class DecideBatch(Command, frozen=True, tag=13):
     """Commit a batch, and assign a timestamp to each of its `count` transactions. Since command version 12.
 
@@ -123,6 +196,7 @@ class DecideBatch(Command, frozen=True, tag=13):
     skipped: tuple[int, ...]  # The places of the transactions that are not prepared in all their groups.
     own: tuple[Part, ...]  # The parts in the ledger's own ranges, as in `PrepareAndDecide`.
     requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
+    leases: tuple[tuple[LeaseId, tuple[int, ...]], ...] = ()  # Each lease, with the places that attach keys to it.
 
 
 class AddGroup(Command, frozen=True, tag=14):
@@ -226,7 +300,7 @@ class DecideIfPermitted(Command, frozen=True, tag=10):
     """
 
     version: Unsigned
-    command: Decide
+    command: Decide | DecideOnTerms
 
 
 # `PrepareAndDecide`, another command of the ledger, is defined after `Prepare`, because it contains one.
@@ -270,7 +344,7 @@ class PrepareAndDecide(Command, frozen=True, tag=11):
     """
 
     prepare: Prepare
-    decide: Decide
+    decide: Decide | DecideOnTerms
     permissions: Unsigned = 0  # The same as `DecideIfPermitted.version`.
 
 
@@ -416,6 +490,18 @@ class ExecutedBefore(Reply, frozen=True, tag=52):
     """Another attempt has committed the same request at this timestamp."""
 
     timestamp: Timestamp
+
+
+class Answered(Reply, frozen=True, tag=57):
+    """The session has executed this request before, with this result."""
+
+    result: Response | Failure
+
+
+class EntryTime(Reply, frozen=True, tag=58):
+    """The cluster time of the command's entry."""
+
+    now: ClusterTime
 
 
 class Swept(Reply, frozen=True, tag=53):
@@ -582,6 +668,47 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     first_start: Timestamp
 
 
+class ReadLeases(msgspec.Struct, frozen=True, gc=False):
+    """Look up these leases in the ledger; None: all, by deadline. Answer: a `LeaseState` by id, for those that exist."""
+
+    ids: tuple[LeaseId, ...] | None
+
+
+class LeaseState(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A lease. `ending`: the timestamp since which it gets no more keys or renewals; 0: it is alive."""
+
+    ttl: int
+    deadline: ClusterTime
+    ending: Timestamp
+
+
+class ReadDueLeases(msgspec.Struct, frozen=True, gc=False):
+    """List up to `limit` leases that are due at this time, and as many that are ending. Answer: `DueLeases`."""
+
+    now: ClusterTime
+    limit: int
+
+
+class DueLeases(msgspec.Struct, frozen=True, gc=False):
+    """The answer to `ReadDueLeases`. `more`: others may be due. `total`: the number of all leases."""
+
+    due: tuple[LeaseId, ...]
+    more: bool
+    ending: tuple[LeaseId, ...]
+    total: int
+
+
+class ReadLeaseKeys(msgspec.Struct, frozen=True, gc=False):
+    """List the keys of these leases in these ranges of a data group, up to the first that exceeds `max_bytes`.
+
+    Answer: a list of (key, lease); None if this group lacks a part of the ranges.
+    """
+
+    leases: tuple[LeaseId, ...]
+    ranges: tuple[KeyRange, ...]
+    max_bytes: int
+
+
 class ReadAt(msgspec.Struct, frozen=True, gc=False):
     """Read a range as it was at a timestamp, in one data group.
 
@@ -702,11 +829,13 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
-_DecisionCommand = Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
+_RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | BeginSession
+_DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
 _LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve | ReserveKeys
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
-_LedgerReply = Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
+_RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
+_LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
 _LockReply = Prepared | BatchPrepared | Executed | Reserved
 _DataReply = _LockReply | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 

@@ -30,10 +30,19 @@ from ostraka.database.commands import (
     Response,
     Txn,
 )
-from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION, TOO_MANY_REQUESTS
+from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
 from ostraka.database.mvcc import OPEN_END
 from ostraka.database.txn import is_read_only
-from ostraka.errors import Conflict, FutureRevision, NotExecuted, OutcomeUnknown, Overloaded, Refused, TimedOut
+from ostraka.errors import (
+    Conflict,
+    FutureRevision,
+    LeaseNotFound,
+    NotExecuted,
+    OutcomeUnknown,
+    Overloaded,
+    Refused,
+    TimedOut,
+)
 from ostraka.model.ids import GroupId, Index, NodeId
 from ostraka.sharding import reads
 from ostraka.sharding.balancing import Balancer
@@ -46,10 +55,12 @@ from ostraka.sharding.commands import (
     Abort,
     AbortRequest,
     AddGroup,
+    Answered,
     BeginMove,
     Busy,
     Changed,
     Decide,
+    DecideOnTerms,
     EndMove,
     Execute,
     Executed,
@@ -58,6 +69,7 @@ from ostraka.sharding.commands import (
     Floor,
     Forgotten,
     KeyRange,
+    Leased,
     Merge,
     NotMine,
     Outcome,
@@ -68,12 +80,16 @@ from ostraka.sharding.commands import (
     ReadOutcomes,
     ReadRequest,
     Resolve,
+    SessionRequest,
     Snapshot,
     Split,
+    Terms,
     Timestamp,
     TooLate,
     TxnId,
+    Value,
     Write,
+    encode,
 )
 from ostraka.sharding.evaluation import Evaluation
 from ostraka.sharding.groups import overlay
@@ -81,6 +97,7 @@ from ostraka.sharding.groups.execution import LIMIT_ERRORS, is_plain, with_revis
 from ostraka.sharding.groups.locks import is_one_key, merged, range_of
 from ostraka.sharding.groups.sorted_keys import SortedKeys
 from ostraka.sharding.key_queues import KeyQueues
+from ostraka.sharding.leases import Leases, leases_of
 from ostraka.sharding.moves import Moves
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
@@ -134,9 +151,10 @@ class Coordinator:
         self._node: Final = node
         self._life: Final = life
         self._number = 0
-        self._knows_batches = False  # True once all members do.
+        self._is_upgraded = False
         self._queues: Final = KeyQueues()
         self._batches: Final = Batches(ledger, self._new_txn)
+        self.leases: Final = Leases(ledger, self._attempt_on_terms)
         self._memory: Final = memory or ReadMemory()
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self._cleanup: Final = Cleanup(ledger)
@@ -144,6 +162,11 @@ class Coordinator:
         self._balancer: Final = Balancer(ledger)
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
+
+    def is_upgraded(self) -> bool:
+        """True if all nodes know command version 12. Batches, leases and sessions need it."""
+        self._is_upgraded = self._is_upgraded or self._version() >= VERSION_12
+        return self._is_upgraded
 
     # ---- Reads -------------------------------------------------------------------------------------------------------
 
@@ -165,8 +188,10 @@ class Coordinator:
 
     # ---- Writes ------------------------------------------------------------------------------------------------------
 
-    def execute(self, command: Put | DeleteRange | Txn) -> Work[Response | Failure]:
-        """Execute a command on the newest versions.
+    def execute(
+        self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None
+    ) -> Work[Response | Failure]:
+        """Execute a command on the newest versions. `session`: if this request was executed before, return its result.
 
         Raises NotExecuted if that is not possible now, and OutcomeUnknown if it may have been executed.
         """
@@ -174,7 +199,7 @@ class Coordinator:
         if key:
             yield from self._queues.enter(key)
         try:
-            for _ in range(BATCH_ATTEMPTS if self._has_company(1) else 0):
+            for _ in range(BATCH_ATTEMPTS if session is None and self._has_company(1) else 0):
                 ticket = ticket_of_command(command)
                 timestamp = yield from self._batches.commit(ticket)
                 if timestamp:
@@ -185,9 +210,11 @@ class Coordinator:
             snapshot: Snapshot = yield Ask(self.ledger, READ_CLOCK)
             first_start, is_fresh, pause = snapshot.timestamp, False, MOVE_PAUSE
             while True:
-                group = owner_of_all(snapshot.ranges, command)
+                group = None if session or leases_of(command) else owner_of_all(snapshot.ranges, command)
                 if group is None or (isinstance(command, Txn) and is_read_only(command)):
-                    reply = yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start))
+                    reply = yield from self._memory.run(
+                        partial(self._execute_at_snapshot, command, first_start, session)
+                    )
                 elif group == self.ledger and isinstance(command, Put) and is_plain(command):
                     txn = self._new_txn(snapshot.timestamp)
                     own = Prepare(txn, first_start, (), (Write(command.key, command.value, 0),))
@@ -213,20 +240,17 @@ class Coordinator:
 
     def _has_company(self, own_keys: int) -> bool:
         """True if a request should try a batch, because this node is writing other keys than the request's own."""
-        if len(self._queues) <= own_keys:
-            return False
-        self._knows_batches = self._knows_batches or self._version() >= VERSION_12
-        return self._knows_batches
+        return len(self._queues) > own_keys and self.is_upgraded()
 
     def _execute_in(self, group: GroupId, execute: Execute, key: bytes) -> Work[Reply]:
         """Execute a command in the group that owns all its keys. Returns its result, or the reason to try again."""
         txn, first_start, command = execute.txn, execute.first_start, execute.command
         if isinstance(command, Put) and is_plain(command):
             pass  # Its size is that of the request.
-        elif self._version() >= VERSION_12:
+        elif self.is_upgraded():
             execute = ExecuteWithinLimits(txn, first_start, command)
         elif (yield Ask(group, execute)) in LIMIT_ERRORS:  # The group would not refuse it, and this replica may lag.
-            return (yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start)))
+            return (yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start, None)))
         reply = yield from self._lock(txn, first_start, group, execute)
         if not isinstance(reply, Executed):
             return reply
@@ -249,18 +273,25 @@ class Coordinator:
         return _result(found.response, (yield from self._decide(decide, key)))
 
     def _execute_at_snapshot(
-        self, command: Put | DeleteRange | Txn, first_start: Timestamp, share: Share
+        self, command: Put | DeleteRange | Txn, first_start: Timestamp, session: SessionRequest | None, share: Share
     ) -> Work[Reply]:
-        """Execute a command for several groups: see `evaluation`. Returns its result, or the reason to try again."""
+        """Execute a command that no data group can execute alone. Returns its result, or the reason to try again."""
+        leases = yield from self.leases.alive(leases_of(command))
         snapshot = yield from fresh_snapshot(self.ledger)
-        response, writes, read = yield from Evaluation(self.ledger, snapshot, command, share).run()
-        if isinstance(response, Failure):
-            return response
+        response, writes, read = yield from Evaluation(self.ledger, snapshot, command, share).run(leases)
         if not writes:
-            return with_revision(response, snapshot.timestamp)
+            response = response if isinstance(response, Failure) else with_revision(response, snapshot.timestamp)
+            if session is None:  # A session also records this result, or a late repetition could still write.
+                return response
+            read = ()
+        is_stored = session is not None and len(encode(response)) <= results.MAX_STORED_RESULT_BYTES
+        terms = Terms(leases, session=session, result=response if is_stored else None)
         txn = self._new_txn(snapshot.timestamp)
-        attempt = self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, read, writes))
-        return _result(response, (yield from _with_room_for(writes, attempt, share)))
+        attempt = self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, read, writes), b"", terms)
+        reply = yield from _with_room_for(writes, attempt, share)
+        if isinstance(reply, Answered):
+            return reply.result
+        return Outcome(ABORTED) if reply == LEASE_NOT_FOUND else _result(response, reply)
 
     def commit(
         self,
@@ -358,10 +389,11 @@ class Coordinator:
     ) -> Work[Committed]:
         """Begin new attempts until one succeeds, or it is clear that none can succeed."""
         pause = MOVE_PAUSE
+        terms = Terms(tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)})))
         while True:
             txn = self._new_txn(start)
             reply = yield from self._attempt(
-                txn, first_start, _prepares(snapshot, txn, first_start, reads, writes), request
+                txn, first_start, _prepares(snapshot, txn, first_start, reads, writes), request, terms
             )
             if isinstance(reply, Outcome) and reply.timestamp:
                 return Committed(reply.timestamp)
@@ -373,6 +405,9 @@ class Coordinator:
             snapshot = yield from fresh_snapshot(self.ledger)
             if isinstance(reply, TooLate):  # The reason is its age, or another transaction has aborted this attempt.
                 [reply] = yield Ask(self.ledger, ReadOutcomes((txn,)))
+            if reply == LEASE_NOT_FOUND:
+                yield from self.leases.alive(terms.attached)
+                raise LeaseNotFound(LEASE_NOT_FOUND.message)
             if isinstance(reply, Failure):
                 raise Refused(f"{reply.message}: the transaction was not executed")
             if not isinstance(reply, NotMine | Outcome):
@@ -384,9 +419,9 @@ class Coordinator:
         start: Timestamp,
         writes: Iterable[Write | DeleteRange],
         locked: dict[KeyRange, None],
-    ) -> Work[dict[bytes, bytes | None] | Failure]:
+    ) -> Work[dict[bytes, Value] | Failure]:
         """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`."""
-        values: dict[bytes, bytes | None] = {}
+        values: dict[bytes, Value] = {}
         order, ranges = SortedKeys(values), []
         for write in writes:
             if isinstance(write, Write):
@@ -489,8 +524,19 @@ class Coordinator:
         self._number += 1
         return TxnId(start, self._node, self._life, self._number)
 
+    def _attempt_on_terms(
+        self, snapshot: Snapshot, first_start: Timestamp, writes: Sequence[Write], terms: Terms
+    ) -> Work[Reply]:
+        txn = self._new_txn(snapshot.timestamp)
+        return self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, (), writes), b"", terms)
+
     def _attempt(
-        self, txn: TxnId, first_start: Timestamp, commands: Sequence[tuple[GroupId, Prepare]], request: bytes = b""
+        self,
+        txn: TxnId,
+        first_start: Timestamp,
+        commands: Sequence[tuple[GroupId, Prepare]],
+        request: bytes,
+        terms: Terms,
     ) -> Work[Reply]:
         """Run one attempt of a transaction: lock its keys in all groups at the same time, then let the ledger decide.
 
@@ -524,7 +570,7 @@ class Coordinator:
             if isinstance(reply, Prepared)
         ]
         if len(locked) == len(commands):
-            decide = Decide(txn, tuple(locked), request, first_start)
+            decide = _decision(txn, tuple(locked), request, first_start, terms)
             if own is None:
                 return (yield from self._decide(decide))
             yield from self.end_reservation(request)
@@ -671,9 +717,20 @@ def _with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work
     return (yield from work)
 
 
-def _result(response: Response, reply: Reply) -> Reply:
+def _decision(
+    txn: TxnId, locked: tuple[tuple[GroupId, Index], ...], request: bytes, first_start: Timestamp, terms: Terms
+) -> Decide:
+    """The command that commits a transaction. Without terms, members of all releases know it."""
+    if terms == Terms():
+        return Decide(txn, locked, request, first_start)
+    return DecideOnTerms(txn, locked, request, first_start, terms)
+
+
+def _result(response: Response | Failure, reply: Reply) -> Reply:
     """The response with its revision if the ledger's reply is a commit; otherwise this reply."""
-    return with_revision(response, reply.timestamp) if isinstance(reply, Outcome) and reply.timestamp else reply
+    if not (isinstance(reply, Outcome) and reply.timestamp):
+        return reply
+    return response if isinstance(response, Failure) else with_revision(response, reply.timestamp)
 
 
 def _contended_key(command: Put | DeleteRange | Txn) -> bytes:

@@ -13,14 +13,26 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.database import results
-from ostraka.database.commands import Compare, DeleteRange, Failure, Put, Range, RangeDone, Response, Txn, TxnDone
+from ostraka.database.commands import (
+    Compare,
+    DeleteRange,
+    Failure,
+    LeaseId,
+    Put,
+    Range,
+    RangeDone,
+    Response,
+    Txn,
+    TxnDone,
+)
 from ostraka.database.error_messages import RESULTS_TOO_LARGE
 from ostraka.database.etcd_enums import CompareTarget
+from ostraka.database.lease import row_key
 from ostraka.database.mvcc import OPEN_END, append_change
 from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import KeyRange, Snapshot, Write
-from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to
+from ostraka.sharding.groups.execution import as_txn, execute, is_blind, response_to
 from ostraka.sharding.groups.locks import merged, overlap
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
 from ostraka.sharding.read_memory import Share
@@ -48,10 +60,13 @@ class Evaluation:
         if any(isinstance(part, Range) for part in self._parts):
             self._written = merged([keys_of(part) for part in self._parts if isinstance(part, Put | DeleteRange)])
 
-    def run(self) -> Work[Evaluated]:
-        reading = [part for part in self._parts if not (isinstance(part, Put) and is_plain(part))]
+    def run(self, leases: Sequence[LeaseId] = ()) -> Work[Evaluated]:
+        """`leases`: those of the command that exist."""
+        reading = [part for part in self._parts if not (isinstance(part, Put) and is_blind(part))]
         needed = [part for part in reading if not (isinstance(part, Range) and self._is_independent(part))]
         loaded = Overlay(_NoRows(), is_limited=False)
+        for lease in leases:
+            loaded.put(row_key(lease), b"")
         for keys_only in (False, True):
             for start, end in merged([keys_of(part) for part in needed if _needs_values(part) != keys_only]):
                 query = Range(start, b"" if end == start + b"\0" else end or OPEN_END, keys_only=keys_only)
@@ -69,7 +84,7 @@ class Evaluation:
             done = yield from self._with_independent_reads(txn, done)
         if isinstance(done, Failure):
             return done, (), ()
-        read = set(map(keys_of, reading))  # A plain put does not depend on its key.
+        read = set(map(keys_of, reading))  # A blind put does not depend on its key.
         return response_to(self._command, done), writes, [keys for keys in table.reads if keys in read]
 
     def _is_independent(self, query: Range) -> bool:

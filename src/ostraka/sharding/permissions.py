@@ -22,6 +22,7 @@ from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     ABORTED,
     CLOSED,
+    Answered,
     Decide,
     DecideIfPermitted,
     Execute,
@@ -113,11 +114,11 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
                 yield from check(ledger, version)
             raise error
         command = step.command if type(step) is Propose else None
-        decides = type(command) in (Decide, PrepareAndDecide)
+        decides = isinstance(command, Decide | PrepareAndDecide)
         ticket = step.signal if type(step) is Wait else None
         if type(ticket) is Ticket:
             ticket.permissions = version
-        elif version and type(command) is Decide:
+        elif version and isinstance(command, Decide):
             step = Propose(ledger, DecideIfPermitted(version, command))
         elif version and type(command) is PrepareAndDecide:
             step = Propose(ledger, replace(command, permissions=version))
@@ -128,7 +129,7 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
         if type(step) is Ask and type(step.query) is ReadClock:
             is_current = is_local or before == ReadIndex(ledger)
             accepted = is_current and type(value) is Snapshot and value.permissions <= version
-        elif type(value) is ExecutedBefore:
+        elif type(value) in (ExecutedBefore, Answered):
             accepted = True  # An earlier call of the same client has executed the request, and only that is shown.
         elif type(ticket) is Ticket:
             accepted = ticket.timestamp != ABORTED

@@ -12,8 +12,8 @@ from typing import Final
 from ostraka.database.commands import Compare, DeleteDone, DeleteRange, Put, PutDone, Response, Txn, TxnDone
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.txn import txn_error
-from ostraka.sharding.commands import ABORTED, MAX_PART_KEYS, KeyRange, Timestamp
-from ostraka.sharding.groups.execution import is_plain
+from ostraka.sharding.commands import ABORTED, MAX_PART_KEYS, KeyRange, Timestamp, Value, bytes_of, value_with
+from ostraka.sharding.groups.execution import is_blind
 from ostraka.sharding.groups.locks import is_one_key
 from ostraka.sharding.steps import Signal
 
@@ -28,7 +28,7 @@ class Ticket(Signal):
 
     def __init__(
         self,
-        values: dict[bytes, bytes | None],
+        values: dict[bytes, Value],
         compares: Sequence[Compare] = (),
         reads: Sequence[bytes] = (),
         request: tuple[bytes, Timestamp, Timestamp] = (b"", 0, 0),
@@ -44,7 +44,7 @@ class Ticket(Signal):
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.
         self.size = sum(map(len, reads)) if reads else 0
         for key, value in values.items():
-            self.size += len(key) + len(value or b"")
+            self.size += len(key) + len(bytes_of(value))
         for compare in compares:
             self.size += len(compare.key) + len(compare.value)
 
@@ -60,10 +60,10 @@ def ticket_of_command(command: Put | DeleteRange | Txn) -> Ticket | None:
     operations, compares = (command.success, [*command.compares]) if isinstance(command, Txn) else ((command,), [])
     if isinstance(command, Txn) and (txn_error(command) or any(each.range_end for each in compares)):
         return None
-    values: dict[bytes, bytes | None] = {}
+    values: dict[bytes, Value] = {}
     for each in operations:
-        if isinstance(each, Put) and is_plain(each):
-            values[each.key] = each.value
+        if isinstance(each, Put) and is_blind(each):
+            values[each.key] = value_with(each.value, each.lease)
         elif isinstance(each, DeleteRange) and not (each.range_end or each.prev_kv):
             values[each.key] = None
             compares.append(Compare(each.key, b"", CompareTarget.VERSION, CompareResult.GREATER, 0))
@@ -71,7 +71,7 @@ def ticket_of_command(command: Put | DeleteRange | Txn) -> Ticket | None:
 
 
 def ticket_of_commit(
-    reads: Iterable[KeyRange], values: dict[bytes, bytes | None], request: tuple[bytes, Timestamp, Timestamp]
+    reads: Iterable[KeyRange], values: dict[bytes, Value], request: tuple[bytes, Timestamp, Timestamp]
 ) -> Ticket | None:
     """The ticket of an interactive transaction. None: it has read a range."""
     return Ticket(values, (), [each.start for each in reads], request) if all(map(is_one_key, reads)) else None

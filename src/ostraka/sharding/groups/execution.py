@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from ostraka.database import error_messages
 from ostraka.database import txn as txns
 from ostraka.database.commands import (
-    Code,
     DeleteDone,
     DeleteRange,
     Failure,
@@ -25,13 +24,9 @@ from ostraka.database.commands import (
     TxnDone,
 )
 from ostraka.database.results import ResultBudget
-from ostraka.sharding.commands import UNDECIDED_REVISION, Timestamp, Write
+from ostraka.sharding.commands import UNDECIDED_REVISION, Timestamp, Write, value_with
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, KEPT_VALUES_TOO_LARGE, Overlay, TooManyDeletions
 
-NO_LEASES: Final = Failure(
-    Code.UNIMPLEMENTED,
-    "ostraka: a sharded keyspace has no leases; put the key without one, or use the default keyspace; nothing was done",
-)
 LIMIT_ERRORS: Final = (
     error_messages.RESULTS_TOO_LARGE,
     error_messages.READS_TOO_MANY,
@@ -41,10 +36,14 @@ LIMIT_ERRORS: Final = (
 """The errors of commands that are too large."""
 
 
+def is_blind(command: Put) -> bool:
+    """True for a put that has a key, and whose result does not depend on the key's earlier state."""
+    return not (command.ignore_value or command.ignore_lease or command.prev_kv) and command.key != b""
+
+
 def is_plain(command: Put) -> bool:
-    """True for a put that has a key and no lease, and whose result does not depend on the key's earlier state."""
-    keeps = command.ignore_value or command.ignore_lease
-    return not (keeps or command.lease or command.prev_kv) and command.key != b""
+    """True for a blind put without a lease."""
+    return not command.lease and is_blind(command)
 
 
 def as_txn(command: Put | DeleteRange | Txn) -> Txn:
@@ -76,14 +75,19 @@ def execute(
     except TooManyDeletions:
         return DELETION_TOO_LARGE, ()
     if isinstance(done, Failure):
-        return _without_leases(done), ()
+        return done, ()
     executed = list(_executed_operations(command, done))
     if any(isinstance(each, Range) and each.revision > start for each in executed):
         return error_messages.FUTURE_REVISION, ()
     kept = {each.key for each in executed if isinstance(each, Put) and each.ignore_value}
     if kept and not table.keep([len(each.new.value) for each in changes if each.new and each.key in kept]):
         return KEPT_VALUES_TOO_LARGE, ()
-    return done, tuple([Write(each.key, each.new.value if each.new else None, sub) for sub, each in enumerate(changes)])
+    return done, tuple(
+        [
+            Write(each.key, value_with(each.new.value, each.new.lease) if each.new else None, sub)
+            for sub, each in enumerate(changes)
+        ]
+    )
 
 
 def without_results(command: Txn) -> Txn:
@@ -97,10 +101,6 @@ def without_results(command: Txn) -> Txn:
         return None if operation is None else replace(operation, prev_kv=False)
 
     return Txn(command.compares, tuple(map(reduced, command.success)), tuple(map(reduced, command.failure)))
-
-
-def _without_leases(failure: Failure) -> Failure:
-    return NO_LEASES if failure == error_messages.LEASE_NOT_FOUND else failure
 
 
 def _executed_operations(command: Txn, done: TxnDone) -> Iterator[Operation | None]:

@@ -12,6 +12,7 @@ Rows, by their first byte:
     r timestamp, request  a request whose attempts with this start are aborted
     g group               `DataGroup`
     o key                 the `OwnedRange` that begins with this key
+    e l s                 leases and sessions: see `registry`
 """
 
 from __future__ import annotations
@@ -22,24 +23,29 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.database.commands import Code, Failure, Reply, ReserveKeys
+from ostraka.database.commands import Code, Failure, LeaseRenewed, Reply, ReserveKeys
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index
 from ostraka.model.machine import Table
 from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
     ABORTED,
+    CLOSED,
     Abort,
     AbortRequest,
     AddGroup,
     BatchOutcome,
     BeginMove,
+    BeginSession,
     Decide,
     DecideBatch,
     DecideIfPermitted,
+    DecideOnTerms,
     Done,
     EndMove,
+    EntryTime,
     ExecutedBefore,
+    ExpireLeases,
     Floored,
     Forgotten,
     IsNewest,
@@ -51,8 +57,11 @@ from ostraka.sharding.commands import (
     RaiseClock,
     RangeChanged,
     ReadClock,
+    ReadDueLeases,
+    ReadLeases,
     ReadOutcomes,
     ReadRequest,
+    RenewLeases,
     RequirePermissions,
     Snapshot,
     Split,
@@ -64,6 +73,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, TableSection, encode_timestamp, encode_txn
 from ostraka.sharding.groups.range_map import RangeMap
+from ostraka.sharding.groups.registry import Registry
 from ostraka.sharding.groups.rows import DataGroup, LedgerState
 from ostraka.sharding.groups.shard import Shard
 
@@ -91,7 +101,7 @@ RECENT_OWNER: Final = Failure(
 )
 
 
-_LEDGER_QUERIES: Final = ReadClock, IsNewest, ReadOutcomes, ReadRequest
+_LEDGER_QUERIES: Final = ReadClock, ReadLeases, ReadDueLeases, IsNewest, ReadOutcomes, ReadRequest
 
 _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(LedgerState).decode
 _decode_group: Final[Callable[[bytes], DataGroup]] = msgspec.msgpack.Decoder(DataGroup).decode
@@ -113,6 +123,10 @@ class Ledger(GroupMachine):
         self._first_ranges: Final = ranges
         self.commands = {
             Decide: self._decide,
+            DecideOnTerms: self._decide,
+            RenewLeases: self._renew_leases,
+            ExpireLeases: self._expire_leases,
+            BeginSession: self._begin_session,
             Abort: self._abort,
             AbortRequest: self._abort_request,
             Sweep: self._sweep,
@@ -144,8 +158,14 @@ class Ledger(GroupMachine):
         self._snapshot: Snapshot | None = None  # The answer to `ReadClock`, once it was asked after an entry.
         self._outcomes, self._requests = AgingRows(table, b"t"), AgingRows(table, b"f")
         self._aborted_requests = AgingRows(table, b"r")
+        self._registry = Registry(table)
+
+    def begin(self, entry: Entry) -> None:
+        super().begin(entry)
+        self._registry.begin(entry)
 
     def _save(self) -> None:
+        self._registry.save()
         self._snapshot = None
         self._outcomes.delete_before(self._state.forgotten)
         self._aborted_requests.delete_before(self._state.forgotten)
@@ -177,6 +197,10 @@ class Ledger(GroupMachine):
                 return self._executed(query.request) or (
                     Forgotten() if query.first_start < self._state.expired else None
                 )
+            case ReadLeases():
+                return self._registry.states(query.ids)
+            case ReadDueLeases():
+                return self._registry.due(query)
             case _:
                 raise TypeError(f"not a query of a ledger: {query!r}")
 
@@ -214,6 +238,9 @@ class Ledger(GroupMachine):
             return Forgotten()
         if any(group not in self._groups for group, _ in command.prepared):
             return UNKNOWN_GROUP
+        if isinstance(command, DecideOnTerms) and (refused := self._registry.refusal(command.terms, command.txn.start)):
+            self._abort(Abort(command.txn))  # The terms may hold later, when the transaction has no locks any more.
+            return refused
         return None
 
     def _is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool:
@@ -227,6 +254,8 @@ class Ledger(GroupMachine):
         self._state.clock += 1
         outcome = Outcome(self._state.clock)
         self._record(command, outcome)
+        if isinstance(command, DecideOnTerms):
+            self._registry.commit(command.terms, outcome.timestamp)
         if command.request:
             self._remember(command.request, outcome.timestamp, command.first_start)
         return outcome
@@ -234,6 +263,9 @@ class Ledger(GroupMachine):
     def commit_batch(self, command: DecideBatch, shard: Shard) -> Outcome:
         """Commit a batch. Transactions without a request id and without keys in this `shard` cost nothing."""
         first, skipped = self._state.clock + 1, set(command.skipped)
+        for lease, places in command.leases:
+            if not self._registry.is_alive(lease):
+                skipped.update(places)
         own = {part.place: part for part in command.own}
         for place in sorted({*own, *command.requests} - skipped):
             part, (request, start, first_start) = own.get(place), command.requests.get(place, (b"", 0, 0))
@@ -294,6 +326,23 @@ class Ledger(GroupMachine):
     def _executed(self, request: bytes) -> ExecutedBefore | None:
         row = self._table.peek(b"q" + request)
         return None if row is None else ExecutedBefore(_decode_request(row)[0])
+
+    # ---- Leases and sessions -----------------------------------------------------------------------------------------
+
+    def _renew_leases(self, command: RenewLeases) -> Reply:
+        is_open = self._permissions != CLOSED
+        return LeaseRenewed(
+            self._state.clock, tuple([self._registry.renew(each) if is_open else 0 for each in command.ids])
+        )
+
+    def _expire_leases(self, command: ExpireLeases) -> Reply:
+        if command.ids:
+            self._state.clock += 1
+            self._registry.expire(command.ids, self._state.clock)
+        return EntryTime(self._now)
+
+    def _begin_session(self, command: BeginSession) -> Reply:
+        return self._registry.begin_session(command.nonce)
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------
 

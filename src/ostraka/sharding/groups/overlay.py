@@ -8,7 +8,7 @@ from typing import Final
 
 from ostraka.database.commands import Code, Failure
 from ostraka.model.machine import TableView
-from ostraka.sharding.commands import KeyRange, Write
+from ostraka.sharding.commands import KeyRange, Write, bytes_of
 from ostraka.sharding.groups.sorted_keys import SortedKeys
 
 MAX_DELETED_BYTES = 16 << 20
@@ -32,7 +32,7 @@ KEPT_VALUES_TOO_LARGE: Final = Failure(
 
 def intent_size(write: Write) -> int:
     """The size that a write counts for the limits."""
-    return DELETED_KEY_BYTES + len(write.key) + len(write.value or b"")
+    return DELETED_KEY_BYTES + len(write.key) + len(bytes_of(write.value))
 
 
 class TooManyDeletions(Exception):

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from ostraka.database import mvcc
+from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.model.machine import Table, TableView
 from ostraka.sharding.commands import KeyRange, Load, ReadVersions, VersionPage
@@ -67,6 +67,7 @@ class Removal:
         table = self._table
         for row_key, row in islice(newest_rows(table, self._keys, self._first), max_versions):
             self._first = row_key
+            lease.move_key(table, row_key[1:], mvcc.decode_pair(row).lease, 0)
             version: bytes | None = row
             while version is not None:
                 if max_versions == 0:

@@ -2,6 +2,7 @@
 
 Rows, by their first byte:
     c d h  keys and their versions, as in `database.mvcc`; the revision is the commit timestamp
+    k      the keys of each lease, as in `database.lease`
     p txn  a prepared transaction: `rows.PreparedTxn`
     t txn  a transaction that was resolved here, until the floor has passed it; so it can't be prepared again
     o key  the `HeldRange` that begins with this key
@@ -67,6 +68,7 @@ from ostraka.sharding.commands import (
     HeldRanges,
     Holding,
     KeyRange,
+    Leased,
     ListHeldRanges,
     ListPrepared,
     Load,
@@ -79,6 +81,7 @@ from ostraka.sharding.commands import (
     ReadAt,
     ReadChanges,
     ReadKeys,
+    ReadLeaseKeys,
     ReadLoad,
     ReadVersions,
     Reserve,
@@ -95,6 +98,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups.changes import read_changes, sample_keys
 from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
 from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
+from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
 from ostraka.sharding.groups.overlay import Overlay
@@ -212,6 +216,8 @@ class Shard(GroupMachine):
                 return (
                     done if isinstance(done, Failure) else Tried(response_to(query.command, done), budget.result_bytes)
                 )
+            case ReadLeaseKeys():
+                return None if self._holdings.refusal(query.ranges, READABLE) else read_lease_keys(self._table, query)
             case HasLocks():
                 return self._locks.get(query.txn) is not None
             case ListPrepared():
@@ -492,6 +498,13 @@ class Shard(GroupMachine):
             deleted = mvcc.delete_range(self._table, DeleteRange(key), timestamp, sub)
             assert not isinstance(deleted, Failure), f"deletion of {key!r}: {deleted}"
             self._changes += [Change(timestamp, key, self._kept(old), None) for old in deleted]
+        elif isinstance(value, Leased):
+            before = mvcc.current(self._table, key)
+            if (pair := leased_version(key, before, value, timestamp)) is not None:
+                mvcc.append_change(self._table, pair, sub)
+                self._changes.append(
+                    Change(timestamp, key, before and self._kept(before), pair if pair.version else None)
+                )
         else:
             done = mvcc.put(self._table, Put(key, value), timestamp, sub)
             assert isinstance(done, tuple), f"put of {key!r}: {done}"

@@ -1,0 +1,146 @@
+"""The leases and sessions of a sharded keyspace. They are in its ledger, which checks them when it decides.
+
+Rows, by their first byte:
+    l lease  as in `database.lease`; the data groups have the rows `k` of their keys
+    e lease  the timestamp since which a lease is ending
+    s        the rows of `database.sessions` follow this byte
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from ostraka.database import error_messages
+from ostraka.database.commands import Failure, LeaseId, Reply, Response, SessionBegun
+from ostraka.database.digest import TrackedTable
+from ostraka.database.lease import MAX_TTL, Leases, row_key
+from ostraka.database.sessions import Sessions, reply_and_user
+from ostraka.model.ids import ClusterTime, Index
+from ostraka.model.machine import Table
+from ostraka.model.requests import Entry, Request
+from ostraka.sharding.commands import (
+    Answered,
+    DueLeases,
+    LeaseState,
+    ReadDueLeases,
+    SessionRequest,
+    Terms,
+    Timestamp,
+    encode,
+)
+from ostraka.sharding.groups.execution import with_revision
+from ostraka.sharding.groups.machine import TableSection
+
+_decode_result: Final = msgspec.msgpack.Decoder(Response | Failure).decode
+
+
+class Registry:
+    """All leases and sessions, in memory and in the ledger's table."""
+
+    def __init__(self, table: Table) -> None:
+        self._table: Final = table
+        self._leases: Final = Leases(TrackedTable(table))
+        self._sessions: Final = Sessions(TrackedTable(TableSection(table, b"s")))
+        self._ending: Final[dict[LeaseId, Timestamp]] = {
+            int.from_bytes(key[1:], "big", signed=True): int(row) for key, row in table.scan(b"e", b"f")
+        }
+        self._index: Index = 0
+        self._now: ClusterTime = 0
+        self._position = 0  # Counts the uses of sessions in the present entry.
+
+    def begin(self, entry: Entry) -> None:
+        """Prepare for the commands of this entry."""
+        self._index, self._now, self._position = entry.index, entry.stamp, 0
+
+    def save(self) -> None:
+        """Write what the present entry has changed in memory."""
+        self._sessions.save()
+
+    # ---- Terms of transactions ---------------------------------------------------------------------------------------
+
+    def refusal(self, terms: Terms, start: Timestamp) -> Reply | None:
+        """The reason why a transaction with this start can't commit on these terms, or None."""
+        if terms.session is not None and (earlier := self._earlier_reply(terms.session)) is not None:
+            return earlier
+        if not all(map(self.is_alive, terms.attached + terms.revoked)):
+            return error_messages.LEASE_NOT_FOUND
+        # A lease that began to end later is a new one with the same id. The transaction has not seen its keys.
+        if any(self._ending.get(lease, start + 1) > start for lease in terms.emptied):
+            return error_messages.LEASE_NOT_FOUND
+        if terms.grant is not None and terms.grant.ttl > MAX_TTL:
+            return error_messages.LEASE_TTL_TOO_LARGE
+        if terms.grant is not None and self._leases.get(terms.grant.id) is not None:
+            return error_messages.LEASE_EXISTS
+        return None
+
+    def commit(self, terms: Terms, timestamp: Timestamp) -> None:
+        """Carry out terms that have no `refusal`."""
+        if terms.grant is not None:
+            self._leases.grant(terms.grant.id, terms.grant.ttl, self._now)
+        for lease in terms.revoked:
+            self._begin_end(lease, timestamp)
+        for lease in dict.fromkeys(terms.emptied) if terms.is_last else ():
+            self._leases.remove(lease)
+            self._table.delete(_ending_key(lease))
+            del self._ending[lease]
+        if terms.session is not None:
+            result = terms.result or error_messages.REPLY_DISCARDED
+            reply = result if isinstance(result, Failure) else with_revision(result, timestamp)
+            self._sessions.keep_reply(_as_request(terms.session), encode(reply), terms.session.user)
+
+    # ---- Leases ------------------------------------------------------------------------------------------------------
+
+    def is_alive(self, lease: LeaseId) -> bool:
+        return self._leases.get(lease) is not None and lease not in self._ending
+
+    def renew(self, lease: LeaseId) -> int:
+        """Returns the TTL, or 0 if the lease is not alive."""
+        return 0 if lease in self._ending else self._leases.renew(lease, self._now)
+
+    def expire(self, leases: tuple[LeaseId, ...], timestamp: Timestamp) -> None:
+        """Begin the end of the leases that are due. Others may have been renewed since they were listed."""
+        for lease in leases:
+            if self.is_alive(lease) and self._leases.is_due(lease, self._now):
+                self._begin_end(lease, timestamp)
+
+    def _begin_end(self, lease: LeaseId, timestamp: Timestamp) -> None:
+        self._ending[lease] = timestamp
+        self._table.put(_ending_key(lease), b"%d" % timestamp)
+
+    def states(self, leases: tuple[LeaseId, ...] | None) -> dict[LeaseId, LeaseState]:
+        """The answer to `ReadLeases`."""
+        return {
+            lease: LeaseState(known.ttl, known.deadline, self._ending.get(lease, 0))
+            for lease in (self._leases.by_deadline() if leases is None else leases)
+            if (known := self._leases.get(lease)) is not None
+        }
+
+    def due(self, query: ReadDueLeases) -> DueLeases:
+        ending = tuple(islice(self._ending, query.limit))
+        return DueLeases(*self._leases.due(query.now, query.limit), ending, len(self._leases))
+
+    # ---- Sessions ----------------------------------------------------------------------------------------------------
+
+    def begin_session(self, nonce: int) -> Reply:
+        self._position += 1
+        client = self._sessions.begin(nonce, self._index, self._position)
+        return client if isinstance(client, Failure) else SessionBegun(client)
+
+    def _earlier_reply(self, request: SessionRequest) -> Reply | None:
+        self._position += 1
+        earlier = self._sessions.earlier_reply(_as_request(request), self._index, self._position)
+        if not isinstance(earlier, bytes):
+            return earlier
+        reply, user = reply_and_user(earlier)
+        return Answered(_decode_result(reply)) if request.user in ("", user) else error_messages.REPLY_OF_ANOTHER_USER
+
+
+def _as_request(request: SessionRequest) -> Request:
+    return Request(b"", request.client, request.number, request.acked)
+
+
+def _ending_key(lease: LeaseId) -> bytes:
+    return b"e" + row_key(lease)[1:]

@@ -1,0 +1,218 @@
+"""Leases of a sharded keyspace. The ledger has their deadlines, and each data group knows its own keys of each.
+
+A lease ends in two steps. First, the ledger records that it is *ending*, and commits no more puts with it. So its keys
+can be listed. Then one transaction deletes them in all groups, and removes the lease. If the node of the first step
+dies, the ledger's leader does the second one.
+
+Evidence: tests/sharding/test_leases.py. Reasons: docs/decisions/0032-the-ledger-holds-leases-and-sessions.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from ostraka.database import results
+from ostraka.database.commands import (
+    Failure,
+    LeaseGrant,
+    LeaseGranted,
+    LeaseId,
+    LeaseList,
+    LeaseRevoked,
+    LeaseTimeLeft,
+    LeaseTimeToLive,
+    Operation,
+    Put,
+    Reply,
+)
+from ostraka.database.error_messages import RESULTS_TOO_LARGE
+from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
+from ostraka.sharding.commands import (
+    DueLeases,
+    EntryTime,
+    ExpireLeases,
+    KeyRange,
+    Leased,
+    LeaseState,
+    Outcome,
+    ReadDueLeases,
+    ReadLeaseKeys,
+    ReadLeases,
+    Snapshot,
+    Terms,
+    Timestamp,
+    Write,
+)
+from ostraka.sharding.groups import overlay
+from ostraka.sharding.permissions import PermissionsChanged, permitted
+from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot, wait_for_versions
+from ostraka.sharding.recovery import RETRY_PAUSE, propose
+from ostraka.sharding.routing import parts_by_owner, parts_of
+from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of
+
+MAX_LEASES_TOGETHER: Final = 500
+MAX_BYTES_TOGETHER = 256 << 10
+"""Maximum number of expired leases that end in one transaction, and maximum size of their keys if they are several."""
+
+EXPIRY_INTERVAL: Final[Duration] = 250 * MILLISECOND
+"""The time between two checks while a lease has less than a second left."""
+
+ALL_KEYS: Final = (KeyRange(b"", b""),)
+
+Attempt = Callable[[Snapshot, Timestamp, Sequence[Write], Terms], Work[Reply]]
+"""Runs one attempt of a transaction without reads, with this first start. Returns its outcome, or its refusal."""
+
+
+class Leases:
+    """The works of one coordinator on leases. `version` is that of users and roles: see `permissions`."""
+
+    def __init__(self, ledger: GroupId, attempt: Attempt) -> None:
+        self._ledger: Final = ledger
+        self._attempt: Final = attempt
+        self._is_expiring = False
+        self._seen_ending: set[LeaseId] = set()  # The leases that were ending at the last check.
+
+    def grant(self, command: LeaseGrant, version: int = 0) -> Work[LeaseGranted | Failure]:
+        done = yield from permitted(self._ledger, version, self._commit(Terms(grant=command)))
+        return done if isinstance(done, Failure) else LeaseGranted(done.timestamp, max(command.ttl, 1))
+
+    def revoke(self, lease: LeaseId, version: int = 0) -> Work[LeaseRevoked | Failure]:
+        begun = yield from permitted(self._ledger, version, self._commit(Terms(revoked=(lease,))))
+        if isinstance(begun, Failure):
+            yield from self.alive((lease,))
+            return begun
+        try:
+            return LeaseRevoked((yield from self._end((lease,))))
+        except NotExecuted:
+            raise OutcomeUnknown("the lease is revoked, but its keys are not deleted yet: they will be soon") from None
+
+    def time_to_live(self, command: LeaseTimeToLive) -> Work[LeaseTimeLeft | Failure]:
+        keys = (yield from self.keys((command.id,), ALL_KEYS, results.MAX_RESULT_BYTES)) if command.keys else []
+        if _size(keys) > results.MAX_RESULT_BYTES:
+            return RESULTS_TOO_LARGE
+        now = yield from self._expire_due(())
+        found: LeaseState | None = (yield Ask(self._ledger, ReadLeases((command.id,)))).get(command.id)
+        snapshot = yield from fresh_snapshot(self._ledger)
+        if found is None:
+            return LeaseTimeLeft(snapshot.timestamp, -1)
+        left = 0 if found.ending else min(max(found.deadline - now, 0) // SECOND, found.ttl)
+        return LeaseTimeLeft(snapshot.timestamp, left, found.ttl, tuple([key for key, _ in keys]))
+
+    def all(self) -> Work[LeaseList]:
+        snapshot = yield from fresh_snapshot(self._ledger)
+        return LeaseList(snapshot.timestamp, tuple((yield Ask(self._ledger, ReadLeases(None)))))
+
+    def alive(self, leases: tuple[LeaseId, ...]) -> Work[tuple[LeaseId, ...]]:
+        """Those of these leases that exist, once none is ending. So no client misses a lease, and then sees its keys."""
+        while leases:
+            yield ReadIndex(self._ledger)
+            found: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+            if not any(each.ending for each in found.values()):
+                return tuple(found)
+            yield Pause(RETRY_PAUSE)
+        return ()
+
+    def keys(
+        self, leases: tuple[LeaseId, ...], ranges: Sequence[KeyRange], max_bytes: int
+    ) -> Work[list[tuple[bytes, LeaseId]]]:
+        """The keys of leases in these ranges, sorted. If they have more than `max_bytes`, some may be missing."""
+        while True:
+            snapshot = yield from fresh_snapshot(self._ledger)
+            parts = parts_by_owner(snapshot.ranges, ranges, (), bytes)
+            found = yield from all_of(
+                [self._keys_in(group, snapshot, ReadLeaseKeys(leases, owned, max_bytes)) for group, owned, _ in parts]
+            )
+            if None not in found:
+                return sorted([pair for pairs in found for pair in pairs or ()])
+            yield Pause(MAX_MOVE_PAUSE)
+
+    def _keys_in(
+        self, group: GroupId, snapshot: Snapshot, query: ReadLeaseKeys
+    ) -> Work[list[tuple[bytes, LeaseId]] | None]:
+        yield from wait_for_versions(self._ledger, group, snapshot)
+        found: list[tuple[bytes, LeaseId]] | None = yield Ask(group, query)
+        if found is None:
+            yield ReadIndex(group)
+        return found
+
+    def _commit(self, terms: Terms) -> Work[Outcome | Failure]:
+        """Commit a transaction without keys. As a transaction, it has no second effect if its command is repeated."""
+        while True:
+            snapshot = yield from fresh_snapshot(self._ledger)
+            reply = yield from self._attempt(snapshot, snapshot.timestamp, (), terms)
+            if isinstance(reply, Failure) or (isinstance(reply, Outcome) and reply.timestamp):
+                return reply
+
+    # ---- The end of leases -------------------------------------------------------------------------------------------
+
+    def expire(self) -> Work[None]:
+        """Begin to end the leases that are due. The node that leads the ledger calls this every second."""
+        if not self._is_expiring and (yield Ask(self._ledger, ReadDueLeases(0, 0))).total:
+            yield Start(self._keep_expiring(SECOND))
+
+    def _keep_expiring(self, left: Duration) -> Work[None]:
+        """End some leases. Continue in a new work, with its own time limit, if more are due within the time `left`."""
+        self._is_expiring = True
+        try:
+            now = yield from self._expire_due(())  # The entry also lets cluster time advance in an idle keyspace.
+            found: DueLeases = yield Ask(self._ledger, ReadDueLeases(now, MAX_LEASES_TOGETHER))
+            abandoned, self._seen_ending = self._seen_ending.intersection(found.ending), set(found.ending)
+            if found.due or abandoned:
+                yield from self._expire_due(found.due)
+                yield from self._end(tuple(sorted({*found.due, *abandoned})))
+            if not found.more:
+                left -= EXPIRY_INTERVAL
+                if not left or not (yield Ask(self._ledger, ReadDueLeases(now + left, 1))).due:
+                    return
+            yield Pause(RETRY_PAUSE if found.more else EXPIRY_INTERVAL)
+        finally:
+            self._is_expiring = False
+        yield Start(self._keep_expiring(left))
+
+    def _expire_due(self, leases: tuple[LeaseId, ...]) -> Work[int]:
+        """Begin the end of those of these leases that are due. Returns the cluster time."""
+        reply = yield from propose(self._ledger, ExpireLeases(leases))
+        assert isinstance(reply, EntryTime), f"the ledger answered an expiry with {reply}"
+        return reply.now
+
+    def _end(self, leases: tuple[LeaseId, ...]) -> Work[Timestamp]:
+        """Delete the keys of those of these leases that are ending, and remove them. Returns the revision after it."""
+        count, first_start = len(leases), 0
+        while True:
+            states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+            leases = tuple([lease for lease, state in states.items() if state.ending])
+            snapshot = yield from fresh_snapshot(self._ledger)
+            if not leases:
+                return snapshot.timestamp
+            first_start, some = first_start or snapshot.timestamp, leases[:count]
+            max_bytes = overlay.MAX_DELETED_BYTES if len(some) == 1 else MAX_BYTES_TOGETHER
+            keys = yield from self.keys(some, ALL_KEYS, max_bytes)
+            terms = Terms(emptied=some, is_last=_size(keys) <= max_bytes)
+            if not terms.is_last and len(some) > 1:
+                count = len(some) // 2
+                continue
+            while _size(keys) > max_bytes and len(keys) > 1:  # The end can't be refused, so it takes several revisions.
+                del keys[len(keys) // 2 :]
+            writes = [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)]
+            try:
+                attempt = self._attempt(snapshot, first_start, writes, terms)
+                reply = yield from permitted(self._ledger, snapshot.permissions, attempt)
+            except PermissionsChanged:
+                continue
+            if not (isinstance(reply, Outcome) and reply.timestamp):
+                yield Pause(RETRY_PAUSE)
+            elif terms.is_last and some == leases:
+                return reply.timestamp
+            else:
+                count *= 2
+
+
+def leases_of(command: Operation) -> tuple[LeaseId, ...]:
+    """The leases that the puts of a command name."""
+    return tuple(sorted({part.lease for part in parts_of(command) if isinstance(part, Put) and part.lease}))
+
+
+def _size(keys: list[tuple[bytes, LeaseId]]) -> int:
+    return sum([overlay.DELETED_KEY_BYTES + len(key) for key, _ in keys])

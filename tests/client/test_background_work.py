@@ -380,12 +380,8 @@ async def test_ordinary_steps_do_not_wait_for_the_threads_of_the_loop(member):
 
 
 def test_mistakes_that_would_do_nothing_name_their_remedy(member):
-    with Client(member) as client, Client(member, keyspace="rows") as sharded:
+    with Client(member) as client:
         with pytest.raises(TypeError, match="use an AsyncClient"):
             client.transactional(fail)
         with pytest.raises(LeaseNotFound, match="ttl="):
             client.put("k", "v", lease=client.lease(60).id)
-        with pytest.raises(NotSupported, match="default keyspace"):
-            Saga("s").start(sharded, "1")
-        with pytest.raises(NotSupported, match="default keyspace"):
-            Saga("s").work(sharded)

@@ -148,8 +148,6 @@ async def test_puts_that_need_the_former_value() -> None:
             await t.put("missing", ignore_value=True)
         with pytest.raises(Refused, match="omit"):
             await t.put("a", "x", ignore_value=True)
-        with pytest.raises(NotSupported, match="leases"):
-            await t.put("a", "x", lease=7)
 
 
 async def test_a_sum_in_a_sharded_keyspace_is_a_read_and_a_put() -> None:

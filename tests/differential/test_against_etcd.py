@@ -103,13 +103,16 @@ class Comparison:
         self.shared = Stream(self.dice, b"s/", alone=True)
         self.own = [Stream(self.dice, b"c%02d/" % number, alone=False) for number in range(CLIENTS)]
 
+    def message(self, ask: Ask, side: int) -> bytes:
+        return ask.message(side)
+
     def exchange(self, asks: list[tuple[int, Ask]]) -> list[list[Outcome]]:
         """Send each request on the connections of its client to both sides, and return the outcomes, ours first."""
         connections: list[list[Connection]] = []
         for client, ask in asks:
             pair = [side.connections[client] for side in self.sides]
             for number, connection in enumerate(pair):
-                connection.call(ask.path, ask.message(number))
+                connection.call(ask.path, self.message(ask, number))
             connections.append(pair)
         settle([connection for pair in connections for connection in pair], self.selector)
         self.asked += len(asks)
@@ -288,8 +291,11 @@ def table(comparison: Comparison) -> str:
 def test_random_requests_get_the_same_replies_as_from_etcd(
     sides: tuple[list[Side], selectors.BaseSelector], record_property: Any
 ) -> None:
-    comparison = Comparison(*sides)
-    while comparison.asked < REQUESTS:
+    compare(Comparison(*sides), REQUESTS, record_property)
+
+
+def compare(comparison: Comparison, requests: int, record_property: Any) -> None:
+    while comparison.asked < requests:
         for _ in range(4):
             comparison.change_shared_keys()
         comparison.read_shared_keys()
@@ -299,5 +305,5 @@ def test_random_requests_get_the_same_replies_as_from_etcd(
     unknown = [text for text in seen if text not in REACHABLE and text not in EXAMPLES and " answered" not in text]
     assert not unknown, f"errors that are not in the list: {unknown}"
     assert sum(seen[text] for text in REACHABLE) >= 0.3 * comparison.asked, seen
-    least = REQUESTS // 10_000
+    least = requests // 10_000
     assert not [text for text in (*REACHABLE, *EXAMPLES) if seen[text] < least], seen

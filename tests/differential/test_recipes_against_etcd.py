@@ -27,7 +27,8 @@ TIMEOUT_SECONDS = 20.0
 class Session:
     """Calls to one server, and the transcript of their results."""
 
-    def __init__(self, channel: grpc.Channel) -> None:
+    def __init__(self, channel: grpc.Channel, metadata: tuple[tuple[str, str], ...] = ()) -> None:
+        self.metadata = metadata
         self.channel = channel
         self.transcript: list[str] = []
 
@@ -35,7 +36,7 @@ class Session:
         """Start a call that may have to wait."""
         method = METHODS[path]
         call = self.channel.unary_unary(path, method.request.SerializeToString, method.response.FromString)
-        return call.future(method.request(**fields), timeout=TIMEOUT_SECONDS)
+        return call.future(method.request(**fields), timeout=TIMEOUT_SECONDS, metadata=self.metadata)
 
     def end(self, path: str, future: Any) -> Any:
         """The reply of the call, or None after an error."""
@@ -81,7 +82,9 @@ def leases(s: Session) -> None:
     s.ask(KV + "Put", key=b"b", lease=7)
     method = METHODS[LEASE + "LeaseKeepAlive"]
     keep = s.channel.stream_stream(method.path, method.request.SerializeToString, method.response.FromString)
-    for reply in keep(iter([method.request(ID=lease) for lease in (7, 99, 0)]), timeout=TIMEOUT_SECONDS):
+    for reply in keep(
+        iter([method.request(ID=lease) for lease in (7, 99, 0)]), timeout=TIMEOUT_SECONDS, metadata=s.metadata
+    ):
         s.note(f"kept alive: {reply}")
     s.ask(LEASE + "LeaseTimeToLive", ID=7, keys=True)
     s.ask(LEASE + "LeaseRevoke", ID=7)
@@ -121,7 +124,7 @@ def observing(s: Session) -> None:
     method = METHODS[ELECTION + "Observe"]
     observe = s.channel.unary_stream(method.path, method.request.SerializeToString, method.response.FromString)
     first = s.quietly(ELECTION + "Campaign", name=b"o", lease=0x79, value=b"0").leader
-    stream = observe(method.request(name=b"o"), timeout=TIMEOUT_SECONDS)
+    stream = observe(method.request(name=b"o"), timeout=TIMEOUT_SECONDS, metadata=s.metadata)
     heard: list[str] = []
     told = threading.Semaphore(0)
 

@@ -21,11 +21,12 @@ class Connection:
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.http2 = ClientConnection(f"{host}:{port}", lambda: None, time.monotonic_ns())
         self.outcome: Outcome | None = None
+        self.metadata: tuple[tuple[str, str], ...] = ()
         selector.register(self.sock, selectors.EVENT_READ, self)
 
     def call(self, path: str, message: bytes) -> None:
         self.outcome = None
-        self.http2.unary(path, message, self._ended, time.monotonic_ns())
+        self.http2.unary(path, message, self._ended, time.monotonic_ns(), metadata=self.metadata)
         self.sock.sendall(self.http2.take())
 
     def receive(self) -> None:
@@ -45,6 +46,7 @@ class Side:
     def __init__(self, name: str, endpoint: str, clients: int, selector: selectors.BaseSelector) -> None:
         host, _, port = endpoint.rpartition(":")
         self.name = name
+        self.endpoint = endpoint
         self.connections = [Connection(host, int(port), selector) for _ in range(clients)]
 
 

@@ -246,25 +246,10 @@ def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
         if refused:
             assert "sharded" in text and "yet" in text, text
         kinds["refused" if refused else "cluster"].append(path)
-    assert sorted(kinds["sharded"]) == sorted(
-        [PUT, RANGE, DELETE, TXN, COMPACT, COMMIT, RESERVE, SNAPSHOT, GRANT, REVOKE]
-    )
-    services = {path.split("/")[1].rpartition(".")[2] for path in kinds["refused"]}
-    assert services == {"KV", "Lease", "Lock", "Election", "Maintenance", "Sessions", "Signed"}
-    assert len(kinds["refused"]) == 18
+    assert {PUT, RANGE, DELETE, TXN, COMPACT, COMMIT, RESERVE, SNAPSHOT, GRANT, REVOKE} < {*kinds["sharded"]}
+    assert len(kinds["sharded"]) == 25
+    assert {path.split("/")[1] for path in kinds["refused"]} == {"ostraka.v1.Signed"}
     assert STATUS in kinds["cluster"] and MEMBERS in kinds["cluster"]
-
-
-def test_leases_and_sessions_are_refused_before_anything_is_done(world):
-    leased = etcd.PutRequest(key=b"k", lease=1)
-    nested = etcd.TxnRequest(success=[{"request_txn": {"failure": [{"request_put": leased}]}}])
-    for path, request in ((PUT, leased), (TXN, nested)):
-        status, text = world.sharded(path, request)
-        assert status == Status.UNIMPLEMENTED and "leases" in text and "nothing was done" in text
-    session = {"ostraka-client": "1", "ostraka-request": "1", "ostraka-acked": "0"}
-    status, text = world.sharded(PUT, SET, **session)
-    assert status == Status.UNIMPLEMENTED and "sessions" in text
-    assert world.sharded(RANGE, etcd.RangeRequest(key=b"\0", range_end=b"\0")).count == 0
 
 
 def test_an_unknown_keyspace_is_refused_with_the_names_that_exist(world):
@@ -734,8 +719,10 @@ def test_the_port_of_a_keyspace_names_it_in_each_call(world):
     assert world.end(STATUS, etcd.StatusRequest()).version
     status, text = world.end(MEMBERS, etcd.MemberListRequest())
     assert status == Status.UNIMPLEMENTED and "default port" in text
-    stream = world.stream("/v3electionpb.Election/Observe")
-    assert stream.outcome.status == Status.UNIMPLEMENTED
+    world.end("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=9))
+    stream = world.stream("/etcdserverpb.Lease/LeaseKeepAlive", etcd.LeaseKeepAliveRequest(ID=7))
+    world.settle()
+    assert stream.heard[0].TTL == 9 and world.local.run(world.local.coordinator.leases.all()).ids == (7,)
 
 
 def test_a_raised_revision_stays_far_below_that_of_undecided_writes():

@@ -46,6 +46,17 @@ def test_keyspaces_are_deleted_under_faults(engine):
     assert world.counts["a deleted keyspace"] and world.counts["txn: ok"], world.counts
 
 
+@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+def test_the_keys_of_a_lease_vanish_together_under_faults(engine):
+    counts = Counter()
+    for seed in range(max(SEEDS // 5, 1)):
+        faults = None if seed else [Partitions, Crashes]
+        world = World(seed, nodes=3, consensus=ENGINES[engine], workload="sharded-leases", faults=faults)
+        world.run(3 * SECOND)
+        counts += world.counts
+    assert counts["revoke: ok"] and counts["session: ok"] and counts["an expired lease"], counts
+
+
 def test_a_damaged_member_counts_until_all_its_groups_have_recovered():
     """If the logs of a majority were damaged, a new group could never elect a leader."""
     limits = DamageLimits(3)

@@ -113,7 +113,7 @@ class AsyncSession(AsyncKV):
                     reply = await self._calls.unary(REGISTER, request, timeout, repeatable=True)
                 except NotSupported as error:
                     if self._calls.metadata:
-                        raise  # Sharded keyspaces have no sessions, and the error says so.
+                        raise  # The members are not upgraded yet, and the error says so.
                     raise NotSupported(f"{error}: only Ostraka's servers have sessions") from None
                 self._session = ClusterSession(reply.client)
             assert self._session is not None, "it was registered above"

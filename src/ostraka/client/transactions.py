@@ -33,7 +33,6 @@ from ostraka.errors import (
     KeyNotFound,
     NotExecuted,
     NotOwner,
-    NotSupported,
     OstrakaError,
     OutcomeUnknown,
     Refused,
@@ -226,12 +225,10 @@ class AsyncTransaction(AsyncBasicKV):
             self._writes[name] = _Write(b"", amount=int(_sum(name, None, last.amount + amount)))
 
     async def require(self, held: Ownership) -> None:
-        """Commit only if this lock or leadership is still held then. Acquire it before the transaction begins.
+        """Commit only if this lock or leadership is still held then. Acquire it before, in the same keyspace.
 
         Raises NotOwner if it is lost. After a later loss, the commit raises Conflict.
         """
-        if self._is_sharded:
-            raise NotSupported("locks and elections are in the default keyspace: use a transaction there")
         pair = await self.get(held.key) if held.key else None
         if pair is None or pair.create_revision != held.token:
             raise NotOwner(f"the lock or leadership {held.key!r} is lost, or was not acquired before the transaction")
@@ -307,8 +304,6 @@ class AsyncTransaction(AsyncBasicKV):
 
     async def _put(self, request: Any, ttl: int | None, timeout: float | None) -> Any:
         self._check_open()
-        if self._is_sharded and (request.lease or ttl):
-            raise NotSupported("sharded keyspaces have no leases: put the key without a lease or ttl")
         if request.ignore_lease and request.lease:
             raise Refused("a put with ignore_lease keeps the key's present lease: omit the new lease, or ignore_lease")
         if request.ignore_value and request.value:

@@ -166,7 +166,6 @@ class Saga(Generic[Data]):
 
         `transaction`: save it when this transaction commits.
         """
-        _require_default_keyspace(client)
         run = _Run(self, client, run_id)
         record = run.encode(run.values.first(data))
         if transaction is None:
@@ -239,7 +238,6 @@ class Saga(Generic[Data]):
         return True
 
     def _require_usable(self, client: AsyncClient | Client) -> None:
-        _require_default_keyspace(client)
         for each in self._steps.values() if isinstance(client, AsyncClient) else ():
             for act in filter(None, (each.do, each.compensation)):
                 if takes_transaction(act) and not is_async(act):
@@ -309,11 +307,6 @@ class Saga(Generic[Data]):
                     raise
                 await run.save_error(failed.text(name))
             await run.lock.lost.wait(backoff(FIRST_RETRY_PAUSE, attempt, MAX_RETRY_PAUSE))
-
-
-def _require_default_keyspace(client: AsyncClient | Client) -> None:
-    if unwrapped(client)._calls.is_sharded:
-        raise NotSupported("sagas need locks, which sharded keyspaces lack: use a client of the default keyspace")
 
 
 async def _nothing(step: Step) -> None:

@@ -669,7 +669,7 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadLeases(msgspec.Struct, frozen=True, gc=False):
-    """Look up these leases in the ledger; None: all, by deadline. Answer: a `LeaseState` by id, for those that exist."""
+    """Look up these leases in the ledger; None: all, by deadline. Answer: the `LeaseState` of each by its id."""
 
     ids: tuple[LeaseId, ...] | None
 

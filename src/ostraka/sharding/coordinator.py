@@ -93,7 +93,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.evaluation import Evaluation
 from ostraka.sharding.groups import overlay
-from ostraka.sharding.groups.execution import LIMIT_ERRORS, is_plain, with_revision
+from ostraka.sharding.groups.execution import LIMIT_ERRORS, committed_at, is_plain, with_revision
 from ostraka.sharding.groups.locks import is_one_key, merged, range_of
 from ostraka.sharding.groups.sorted_keys import SortedKeys
 from ostraka.sharding.key_queues import KeyQueues
@@ -730,7 +730,7 @@ def _result(response: Response | Failure, reply: Reply) -> Reply:
     """The response with its revision if the ledger's reply is a commit; otherwise this reply."""
     if not (isinstance(reply, Outcome) and reply.timestamp):
         return reply
-    return response if isinstance(response, Failure) else with_revision(response, reply.timestamp)
+    return response if isinstance(response, Failure) else committed_at(response, reply.timestamp)
 
 
 def _contended_key(command: Put | DeleteRange | Txn) -> bytes:

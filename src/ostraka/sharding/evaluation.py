@@ -25,10 +25,10 @@ from ostraka.database.commands import (
     Txn,
     TxnDone,
 )
-from ostraka.database.error_messages import RESULTS_TOO_LARGE
+from ostraka.database.error_messages import LEASE_NOT_FOUND, RESULTS_TOO_LARGE
 from ostraka.database.etcd_enums import CompareTarget
 from ostraka.database.lease import row_key
-from ostraka.database.mvcc import OPEN_END, append_change
+from ostraka.database.mvcc import OPEN_END, append_change, put_error
 from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import KeyRange, Snapshot, Write
@@ -62,6 +62,8 @@ class Evaluation:
 
     def run(self, leases: Sequence[LeaseId] = ()) -> Work[Evaluated]:
         """`leases`: those of the command that exist."""
+        if isinstance(self._command, Put) and self._command.lease and not leases:
+            return put_error(self._command) or LEASE_NOT_FOUND, (), ()  # In a `Txn`, etcd looks for the key first.
         reading = [part for part in self._parts if not (isinstance(part, Put) and is_blind(part))]
         needed = [part for part in reading if not (isinstance(part, Range) and self._is_independent(part))]
         loaded = Overlay(_NoRows(), is_limited=False)

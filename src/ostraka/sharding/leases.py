@@ -105,7 +105,7 @@ class Leases:
         return LeaseList(snapshot.timestamp, tuple((yield Ask(self._ledger, ReadLeases(None)))))
 
     def alive(self, leases: tuple[LeaseId, ...]) -> Work[tuple[LeaseId, ...]]:
-        """Those of these leases that exist, once none is ending. So no client misses a lease, and then sees its keys."""
+        """The leases that exist, once none of them is ending. So no client misses a lease, and then sees its keys."""
         while leases:
             yield ReadIndex(self._ledger)
             found: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))

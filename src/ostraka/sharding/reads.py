@@ -177,14 +177,16 @@ def read_keys(ledger: GroupId, group: GroupId, snapshot: Snapshot, query: ReadKe
     return found
 
 
-def read_page(ledger: GroupId, start: bytes, at: Timestamp) -> Work[FoundAt | Failure]:
-    """Read the next keys of the whole keyspace at an existing timestamp. After the last page, `next` is empty."""
+def read_page(ledger: GroupId, start: bytes, at: Timestamp, end: bytes = b"") -> Work[FoundAt | Failure]:
+    """Read the next keys before `end`, if any, at an existing timestamp. After the last page, `next` is empty."""
     snapshot = yield from snapshot_since(ledger, at)
     while True:
-        group, keys = pieces_of(snapshot.ranges, KeyRange(start or b"\0", b""), at)[0]
+        group, keys = pieces_of(snapshot.ranges, KeyRange(start or b"\0", end), at)[0]
         found = yield from _read_piece(ledger, group, snapshot, ReadAt(Range(keys.start, keys.end or OPEN_END), at))
         if not isinstance(found, NotMine):
-            return found if isinstance(found, Failure) or found.next else replace(found, next=keys.end)
+            return (
+                found if isinstance(found, Failure) or found.next or keys.end == end else replace(found, next=keys.end)
+            )
         yield Pause(MAX_MOVE_PAUSE)
         snapshot = yield from fresh_snapshot(ledger)
         yield ReadIndex(group)

@@ -29,6 +29,9 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.Prepare: c.Busy | c.Changed | c.NotMine | None,
     c.Execute: c.Tried | Failure,
     c.ExecuteWithinLimits: c.Tried | Failure,
+    c.ReadLeases: dict[int, c.LeaseState],
+    c.ReadDueLeases: c.DueLeases,
+    c.ReadLeaseKeys: list[tuple[bytes, int]] | None,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

@@ -177,7 +177,7 @@ class AuthState:
             return (
                 self.write_error(caller, command.key, b"", keyspace)
                 or (self.read_error(caller, command.key, b"", keyspace) if command.prev_kv else None)
-                or (self._lease_error(caller, command.lease, _WRITE) if command.lease else None)
+                or (self._lease_error(caller, command.lease, _WRITE, keyspace) if command.lease else None)
             )
         match command:
             case Range():
@@ -195,10 +195,10 @@ class AuthState:
             case LeaseGrant():
                 return self.identity_error(caller)
             case LeaseRevoke():
-                return self.identity_error(caller) or self._lease_error(caller, command.id, _WRITE)
+                return self.identity_error(caller) or self._lease_error(caller, command.id, _WRITE, keyspace)
             case LeaseTimeToLive():
                 return self.identity_error(caller) or (
-                    self._lease_error(caller, command.id, _READ) if command.keys else None
+                    self._lease_error(caller, command.id, _READ, keyspace) if command.keys else None
                 )
             case _:
                 return self.root_error(caller)
@@ -231,12 +231,13 @@ class AuthState:
                 return error
         return None
 
-    def _lease_error(self, caller: Caller, lease: LeaseId, kind: PermissionKind) -> Failure | None:
+    def _lease_error(self, caller: Caller, lease: LeaseId, kind: PermissionKind, keyspace: str) -> Failure | None:
         """Require a permission for all keys of a lease, or the role `root`.
 
-        This reads at most one key for each range that the user may access, even if the lease has many keys.
+        This reads at most one key for each range that the user may access, even if the lease has many keys. The
+        leases of a sharded keyspace are not in this table: the server looks for their keys in `forbidden_ranges`.
         """
-        if self.root_error(caller) is None:
+        if keyspace or self.root_error(caller) is None:
             return None
         key = next_attached_key(self.visible_rows(), lease, b"")
         while key is not None:
@@ -245,6 +246,10 @@ class AuthState:
             end = self._keys_of(caller.user, kind).end_after(key)
             key = None if end is None else next_attached_key(self.visible_rows(), lease, end)
         return None
+
+    def forbidden_ranges(self, caller: Caller, kind: PermissionKind, keyspace: str) -> list[tuple[bytes, bytes]]:
+        """The keys that a user may not read (or write). An empty end means no end."""
+        return [] if self.root_error(caller) is None else self._keys_of(caller.user, kind, keyspace).gaps()
 
     def _keys_of(self, name: str, kind: PermissionKind, keyspace: str = "") -> KeyRanges:
         """The keys of a keyspace that the user with this name may read (or write), by all its roles."""

@@ -51,6 +51,13 @@ class KeyRanges:
         """The end of the disjoint range that contains this key of the set; None if it has no end."""
         return self._ends[bisect_right(self._starts, key) - 1]
 
+    def gaps(self) -> list[tuple[bytes, bytes]]:
+        """The ranges of all other keys. An empty end means no end."""
+        ends: list[bytes | None] = [b"", *self._ends]
+        between = [(ends[place] or b"", start) for place, start in enumerate(self._starts) if start]
+        last = ends[-1]
+        return between if last is None else [*between, (last, b"")]
+
     def within(self, key: bytes, range_end: bytes) -> list[tuple[bytes, bytes]]:
         """The parts of a range that belong to the set, each given as in `Range`."""
         start, end = bounds(key, range_end)

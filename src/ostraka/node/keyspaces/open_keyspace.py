@@ -192,6 +192,8 @@ class OpenKeyspace:
 
     def tidy(self, auth: AuthState) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
+        if self.is_leader:
+            self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
         if self.is_leader and not self._is_tidying:
             self._is_tidying = True
             self.run(self._tidy(auth.version if auth.enabled else 0), self._tidied)

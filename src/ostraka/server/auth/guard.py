@@ -73,7 +73,9 @@ NEEDS: Final[dict[str, Need]] = {
 
 METHODS_FOR_USERS: Final = frozenset(
     (
-        *(f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn")),
+        *(f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")),
+        *(path for path in NEEDS if path.startswith(("/etcdserverpb.Lease/", "/v3lockpb.", "/v3electionpb."))),
+        "/ostraka.v1.Sessions/Register",
         "/etcdserverpb.Watch/Watch",
         "/ostraka.v1.Transactions/Commit",
         "/ostraka.v1.Transactions/Reserve",

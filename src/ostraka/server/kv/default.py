@@ -67,7 +67,7 @@ INVALID_SESSION_METADATA: Final[Refusal] = (
     "ostraka: the metadata ostraka-client, ostraka-request and ostraka-acked must be whole numbers below 2^63, "
     "the first two of them above 0; nothing was done",
 )
-_NUMBER_USED: Final[Refusal] = (
+NUMBER_USED: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     "ostraka: the session has used this ostraka-request for another method: give each request its own number; nothing "
     "was done",
@@ -136,7 +136,6 @@ class DefaultKV(KeyspaceKV):
         return self._levels.when_recent(rpc, read.serializable, then, query)
 
     def stream(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
-        """Read a range, and answer with a stream of its parts."""
         return self._levels.when_recent(rpc, read.serializable, self._ranges.stream, read.as_range())
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result] | None:
@@ -296,15 +295,21 @@ def request_of(rpc: Rpc, command: Command) -> Request:
     payload, metadata = encode(command), rpc.call.head.metadata
     if not rpc.call.head.has_options or "ostraka-client" not in metadata:
         return Request(payload)
+    return Request(payload, *session_named_by(rpc))
+
+
+def session_named_by(rpc: Rpc) -> tuple[int, int, int]:
+    """The session of a call that names one, the request's number, and the last acknowledged one. Raises CallRefused."""
+    metadata = rpc.call.head.metadata
     ids = [metadata.get(name, "") for name in ("ostraka-client", "ostraka-request", "ostraka-acked")]
     if not all(each.isascii() and each.isdigit() and len(each) < 20 for each in ids):
         raise CallRefused(INVALID_SESSION_METADATA)
     client, number, acked = map(int, ids)
     if not (0 < client <= _LARGEST_ID and 0 < number <= _LARGEST_ID and acked <= _LARGEST_ID):
         raise CallRefused(INVALID_SESSION_METADATA)
-    return Request(payload, client, number, acked)
+    return client, number, acked
 
 
 def _refusal_for(reply: Any) -> Refusal:
     """The refusal for a reply that does not fit the call's method. A session may have stored it for another one."""
-    return (reply.code, reply.message) if type(reply) is Failure else _NUMBER_USED
+    return (reply.code, reply.message) if type(reply) is Failure else NUMBER_USED

@@ -31,6 +31,10 @@ class KeyspaceKV:
         """Read one key or many."""
         raise NotImplementedError
 
+    def stream(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
+        """Read a range, and answer with a stream of its parts."""
+        raise NotImplementedError
+
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result] | None:
         """Execute a transaction that only reads."""
         raise NotImplementedError

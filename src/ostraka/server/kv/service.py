@@ -86,13 +86,13 @@ class KV:
         return keyspace.read(rpc, read)
 
     def range_stream(self, rpc: Rpc, read: Read) -> Result | Steps[Result]:
-        """Read a range of the default keyspace, and answer with a stream of its parts."""
+        """Read a range, and answer with a stream of its parts."""
         query = read.as_range()
         if (failure := range_error(query)) is not None:
             return failure
         if query.sort_order and (query.sort_target or query.sort_order != SortOrder.ASCEND):
             return _NO_ORDERS
-        return _NO_FILTERS if is_filtered(query) else self._default.stream(rpc, read)
+        return _NO_FILTERS if is_filtered(query) else self._keyspace(rpc).stream(rpc, read)
 
     def delete_range(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
         """Delete one key or many."""

@@ -4,54 +4,47 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from ostraka.api.packing import Packer
+from ostraka.api.packing import Packer, pack_stream_part
 from ostraka.database.commands import (
     Command,
     Compact,
     CompactDone,
+    DeleteDone,
     DeleteRange,
     Failure,
-    Operation,
     Put,
+    PutDone,
     Range,
     RangeDone,
-    Response,
     Txn,
+    TxnDone,
 )
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import UNCOUNTED
+from ostraka.server.kv.sharded_commands import caller_of, work_of
+from ostraka.server.kv.sharded_pages import stream_pages
 from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
-from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
-from ostraka.sharding.commands import FoundAt, ReadKeys, Snapshot
+from ostraka.server.rpc.steps import Coordinate, ReadIndex, Result, Steps
+from ostraka.sharding.commands import FoundAt, ReadKeys, SessionRequest, Snapshot
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
 from ostraka.sharding.reads import fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
-from ostraka.translation.refusals import Refusal
-from ostraka.transport.http2.errors import Status
 
-NO_LEASES: Final[Refusal] = (
-    Status.UNIMPLEMENTED,
-    "ostraka: leases don't work with sharded keyspaces yet: put the key without one, or into the default keyspace; "
-    "nothing was done",
-)
-NO_SESSIONS: Final[Refusal] = (
-    Status.UNIMPLEMENTED,
-    "ostraka: sessions don't work with sharded keyspaces yet: use Transactions/Commit, which is executed at most once; "
-    "nothing was done",
-)
-
+T = TypeVar("T")
 _Points = list[tuple[Rpc, Read]]
 
+_RESULTS: Final[dict[type, type]] = {Put: PutDone, DeleteRange: DeleteDone, Txn: TxnDone}
 _packer: Final = lru_cache(maxsize=64)(Packer)
 
 
@@ -64,16 +57,27 @@ class ShardedKV(KeyspaceKV):
         self._remote_points: Final = ReadBatches(self._get_snapshots)
 
     def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result]:
-        if has_lease(command):
-            raise CallRefused(NO_LEASES)
-        if "ostraka-client" in rpc.call.head.metadata:
-            raise CallRefused(NO_SESSIONS)
         rpc.writes = True
-        return coordinate(rpc, lambda: command, partial(_execute, rpc.sharded.coordinator, command), response_of)
+        if "ostraka-client" in rpc.call.head.metadata:
+            return _write_in_session(rpc, command)
+        return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
         rpc.check_size()
-        return self.write(rpc, txn)
+        return coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of)
+
+    def stream(self, rpc: Rpc, read: Read) -> Steps[Result]:
+        query = read.as_range()
+        has_many = query.range_end == b"\0" or query.range_end > query.key
+        if query.count_only or query.sort_target or not has_many:
+            whole = yield from self._read_snapshot(rpc, read)
+            return pack_stream_part(whole) if isinstance(whole, bytes) else whole
+        # A read of the first key checks the permissions and the revision, and chooses the snapshot.
+        first = Read(read.key, read.revision, read.serializable, None)
+        found = yield from reply_of(rpc, query, self._reading(rpc, first))
+        if isinstance(found, Failure):
+            return found
+        return (yield from stream_pages(rpc, packer_of(rpc), query, found.revision))
 
     def compact(self, rpc: Rpc, revision: int, physical: bool) -> Steps[Result]:
         """The history is removed gradually, also if `physical` is requested."""
@@ -143,6 +147,9 @@ class ShardedKV(KeyspaceKV):
                 rpc.reply(packer.range_response(revision, found.kvs, False, found.count))
 
     def _read_snapshot(self, rpc: Rpc, read: Read) -> Steps[Result]:
+        return coordinate(rpc, read.as_range, self._reading(rpc, read), response_of)
+
+    def _reading(self, rpc: Rpc, read: Read) -> Callable[[int], Work[RangeDone | Failure]]:
         """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable."""
         keyspace, query = rpc.sharded, read.as_range()
         may_be_old = read.serializable if rpc.level is None else rpc.level.consistency is Consistency.EVENTUAL
@@ -156,7 +163,7 @@ class ShardedKV(KeyspaceKV):
             work = coordinator.read(query, max(query.revision, 0), counts)
             return permitted(coordinator.ledger, version, work, is_local)
 
-        return coordinate(rpc, lambda: query, begin, response_of)
+        return begin
 
 
 def _run_for(points: _Points, work: Work[Any], proceed: Callable[[_Points, Any], None]) -> None:
@@ -180,13 +187,31 @@ def _read_known(coordinator: Coordinator, query: Range, counts: bool) -> Work[Ra
     return (yield from coordinator.read(query, snapshot.timestamp, counts))
 
 
-def _execute(coordinator: Coordinator, command: Put | DeleteRange | Txn, version: int) -> Work[Response | Failure]:
-    return permitted(coordinator.ledger, version, coordinator.execute(command))
+def _execute(rpc: Rpc, command: Command, version: int) -> Work[Any]:
+    return work_of(rpc, caller_of(rpc), command, version)
+
+
+def _write_in_session(rpc: Rpc, command: Command) -> Steps[Result]:
+    done = yield from reply_of(rpc, command, partial(_execute_in_session, rpc, command))
+    if isinstance(done, Failure):
+        return done
+    return response_of(packer_of(rpc), done) if type(done) is _RESULTS[type(command)] else NUMBER_USED
+
+
+def _execute_in_session(rpc: Rpc, command: Command, version: int) -> Work[Any]:
+    caller = caller_of(rpc)
+    return work_of(rpc, caller, command, version, SessionRequest(*session_named_by(rpc), caller.user if caller else ""))
+
+
+def reply_of(rpc: Rpc, needs: Command, begin: Callable[[int], Work[Any]]) -> Steps[Any]:
+    """As `coordinate`, but return the work's result as it is, or a `Failure`."""
+    done: Any = yield from coordinate(rpc, lambda: needs, begin, lambda _, result: result)
+    return Failure(*done) if isinstance(done, tuple) else done
 
 
 def coordinate(
-    rpc: Rpc, needs: Callable[[], Command], begin: Callable[[int], Work[Any]], pack: Callable[[Packer, Any], bytes]
-) -> Steps[Result]:
+    rpc: Rpc, needs: Callable[[], Command], begin: Callable[[int], Work[Any]], pack: Callable[[Packer, Any], T]
+) -> Steps[T | Result]:
     """Run a work, if the caller has the permissions for the command that `needs` returns.
 
     `begin` creates the work for the present version of users and roles: see `sharding.permissions`. If the caller lacks
@@ -209,17 +234,8 @@ def coordinate(
 
 
 def packer_of(rpc: Rpc) -> Packer:
-    """Packs replies with the present term of the keyspace's ledger in their headers."""
-    keyspace = rpc.sharded
+    """Packs replies with the present term of the call's keyspace, or of its ledger, in their headers."""
+    keyspace = rpc.keyspace
+    if keyspace is None:
+        return rpc.member.packer
     return _packer(rpc.member.cluster_id, rpc.member.id, keyspace.ledger.epoch)
-
-
-def has_lease(command: Operation | None) -> bool:
-    """True if the command attaches a key to a lease."""
-    match command:
-        case Put():
-            return bool(command.lease)
-        case Txn():
-            return any(map(has_lease, (*command.success, *command.failure)))
-        case _:
-            return False

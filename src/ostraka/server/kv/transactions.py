@@ -12,17 +12,18 @@ from typing import Any, Final, cast
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import VERSION_12, DeleteRange, Range, ReserveKeys, Txn
-from ostraka.database.error_messages import EMPTY_KEY, NO_TRANSACTIONS_YET
-from ostraka.errors import OutcomeUnknown
+from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, ReserveKeys, Txn
+from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
+from ostraka.errors import LeaseNotFound, OutcomeUnknown
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.default_transactions import DefaultTransactions
 from ostraka.server.kv.sharded import coordinate, packer_of
+from ostraka.server.kv.sharded_commands import caller_of, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps, Wait
-from ostraka.sharding.commands import ExecutedBefore, KeyRange, Write
+from ostraka.sharding.commands import ExecutedBefore, KeyRange, Leased, Write, bytes_of, value_with
 from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request
 from ostraka.sharding.reads import snapshot_since
@@ -41,7 +42,7 @@ REQUEST_ID_BYTES: Final = 16
 
 ONLY_IN_DEFAULT: Final[Refusal] = (
     Status.UNIMPLEMENTED,
-    "ostraka: a write in a sharded keyspace can't have a lease, or add: use the default keyspace; nothing was done",
+    "ostraka: a write in a sharded keyspace can't add: read the key, and put the sum; nothing was done",
 )
 INVALID_REQUEST_ID: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -109,7 +110,7 @@ class Transactions:
             return EARLIER_KEYSPACE
         if self.member.may_lack_space():
             puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
-            size = sum([len(each.key) + len(each.value or b"") for each in puts])
+            size = sum([len(each.key) + len(bytes_of(each.value)) for each in puts])
             if puts and self.member.lacks_space(rpc.call, size, rpc.keyspace):
                 return NO_SPACE
         rpc.writes = True
@@ -177,8 +178,12 @@ def _needs(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> 
 
 def _commit_sharded(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
     coordinator = rpc.sharded.coordinator
-    begin = partial(_commit_work, coordinator, ask)
-    result = yield from coordinate(rpc, partial(_needs, ask.reads, ask.writes), begin, _response)
+    begin = partial(_commit_work, rpc, ask)
+    try:
+        result: Result = yield from coordinate(rpc, partial(_needs, ask.reads, ask.writes), begin, _response)
+    except LeaseNotFound:
+        return LEASE_NOT_FOUND
+    result = (result.code, result.message) if isinstance(result, Failure) else result
     version = rpc.member.access.state.version
     if not isinstance(result, tuple) or result[0] != Status.PERMISSION_DENIED or not version:
         return result
@@ -187,7 +192,8 @@ def _commit_sharded(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
     return result if earlier is None else _response(packer_of(rpc), earlier)
 
 
-def _commit_work(coordinator: Coordinator, ask: CommitFields, version: int) -> Work[Committed]:
+def _commit_work(rpc: Rpc, ask: CommitFields, version: int) -> Work[Committed | Failure]:
+    coordinator = rpc.sharded.coordinator
     work = coordinator.commit(
         ask.revision, ask.reads, ask.writes, ask.request, ask.first_revision, bool(ask.reservation)
     )
@@ -195,7 +201,9 @@ def _commit_work(coordinator: Coordinator, ask: CommitFields, version: int) -> W
         work = commit_and_end(coordinator.ledger, ask.request, work)
     elif ask.reservation:
         work = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, work)
-    return permitted(coordinator.ledger, version, work)
+    work = permitted(coordinator.ledger, version, work)
+    leases = {each.value.lease for each in ask.writes if isinstance(each, Write) and isinstance(each.value, Leased)}
+    return using_leases(rpc, caller_of(rpc), tuple(sorted(leases)), work) if leases else work
 
 
 def _earlier_commit(coordinator: Coordinator, ask: CommitFields, version: int) -> Work[Committed | None]:
@@ -335,11 +343,11 @@ def _key_range(ask: Any) -> KeyRange:
 
 
 def _write(ask: Any) -> Write | DeleteRange:
-    if ask.lease or ask.add:
+    if ask.add:
         raise CallRefused(ONLY_IN_DEFAULT)
     if ask.range_end and ask.delete:
         return DeleteRange(ask.key, ask.range_end)
-    return Write(ask.key, None if ask.delete else ask.value, 0)
+    return Write(ask.key, None if ask.delete else value_with(ask.value, ask.lease), 0)
 
 
 def _response(packer: Packer, done: Committed) -> bytes:

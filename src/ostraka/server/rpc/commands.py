@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from ostraka.api.packing import Packer
-from ostraka.database.commands import Command, Failure
+from ostraka.database.commands import Command
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.router import Handler
-from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Result, Steps
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Steps
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
@@ -29,35 +27,20 @@ def execute(rpc: Rpc, command: Command | Refusal, refused_as: Status | None = No
 
     `refused_as`: the status for a caller without a valid user, in place of the usual one.
     """
-    rpc.check_size()
-    if not isinstance(command, Command):
-        raise CallRefused(command)
-    if "ostraka-client" in rpc.call.head.metadata:
-        raise CallRefused(SESSIONS_NOT_SUPPORTED)
-    permitted = rpc.member.access.for_caller(rpc.call, command)
+    permitted = rpc.member.access.for_caller(rpc.call, checked(rpc, command))
     if not isinstance(permitted, Command):
         raise CallRefused((refused_as or permitted[0], permitted[1]))
     return (yield Propose(permitted, for_caller=True))
 
 
-def command_handler(
-    command_of: Callable[[Any], Command | Refusal],
-    pack: Callable[[Packer, Any, Any], bytes | Refusal],
-    refused_as: Status | None = None,
-) -> Handler:
-    """A handler for a method that is one command. `pack` gets the command's reply, and the command.
-
-    `refused_as`: the status for all errors of the database, in place of their own status.
-    """
-
-    def handle(rpc: Rpc, ask: Any) -> Steps[Result]:
-        command = command_of(ask)
-        done = yield from execute(rpc, command, refused_as)
-        if isinstance(done, Failure):
-            return refused_as or done.code, done.message
-        return pack(rpc.member.packer, done, command)
-
-    return handle
+def checked(rpc: Rpc, command: Command | Refusal) -> Command:
+    """The command of a call. Raises CallRefused if it has none, is too large, or names a session."""
+    rpc.check_size()
+    if not isinstance(command, Command):
+        raise CallRefused(command)
+    if "ostraka-client" in rpc.call.head.metadata:
+        raise CallRefused(SESSIONS_NOT_SUPPORTED)
+    return command
 
 
 def read_index_for_root(rpc: Rpc) -> Steps[None]:

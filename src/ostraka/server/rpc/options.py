@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from ostraka.api.services import KEYSPACE
+from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import ListKeyspaces
 from ostraka.model.consistency import (
     CONSISTENCY,
@@ -42,24 +42,14 @@ OPENING: Final[Refusal] = NO_LEADER
 OPENING_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 MAX_NAME_LENGTH: Final = 80  # Maximum number of characters of an unknown name in an error.
 
-SHARDED_METHODS: Final = frozenset(
-    (
-        *(f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange", "Txn", "Compact")),
-        *(f"/ostraka.v1.Transactions/{name}" for name in ("Commit", "Reserve", "Run")),
-        "/etcdserverpb.Watch/Watch",
-        "/etcdserverpb.Maintenance/Snapshot",
-    )
+_SHARDED: Final = (
+    *(f"/etcdserverpb.{start}" for start in ("KV/", "Watch/", "Lease/", "Maintenance/Snapshot", "Maintenance/Hash")),
+    *("/v3lockpb.Lock/", "/v3electionpb.Election/", "/ostraka.v1.Transactions/", "/ostraka.v1.Sessions/"),
 )
+SHARDED_METHODS: Final = frozenset(path for path in METHODS if path.startswith(_SHARDED))
 """The methods that sharded keyspaces have."""
 
 _NOT_SHARDED: Final = {
-    "/etcdserverpb.KV/RangeStream": "sharded keyspaces don't stream ranges yet: use KV/Range with a limit",
-    "/etcdserverpb.Lease/": "leases don't work with sharded keyspaces yet: use them in the default keyspace",
-    "/v3lockpb.Lock/": "locks don't work with sharded keyspaces yet: use them in the default keyspace",
-    "/v3electionpb.Election/": "elections don't work with sharded keyspaces yet: use them in the default keyspace",
-    "/etcdserverpb.Maintenance/Hash": "sharded keyspaces have no hash yet",
-    "/ostraka.v1.Sessions/": "sharded keyspaces have no sessions yet: use Transactions/Commit, which is executed at "
-    "most once",
     "/ostraka.v1.Signed/": "PBFT clusters have no sharded keyspaces yet",
 }
 """Methods that sharded keyspaces don't have, by the beginning of their paths, with the reason and the next step."""
@@ -67,7 +57,7 @@ _NOT_SHARDED: Final = {
 LEVELED_METHODS: Final = frozenset(
     f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")
 )
-"""The methods of the default keyspace that take a consistency level or a session. In sharded ones, only Range does."""
+"""The methods of the default keyspace that take a consistency level or a session. In sharded ones, only reads do."""
 _NAMES: Final = ", ".join(Consistency)
 
 
@@ -107,7 +97,7 @@ def find_keyspace(member: Member, name: str) -> OpenKeyspace | Refusal:
 
 def has_levels(rpc: Rpc) -> bool:
     """True if the call's method takes a consistency level in the call's keyspace."""
-    return rpc.tally.path in LEVELED_METHODS if rpc.keyspace is None else rpc.tally.path == "/etcdserverpb.KV/Range"
+    return rpc.tally.path in LEVELED_METHODS if rpc.keyspace is None else "KV/Range" in rpc.tally.path
 
 
 def names_level(head: RequestHead) -> bool:

@@ -45,7 +45,8 @@ def router_of(member: Member, watch: Watch | None = None) -> Router:
     member.group.notice_observers.append(reservations.applied)
     keys = (KV(member, reservations), Transactions(member, reservations))
     data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member), Mirror(member))
-    waiting = (KeyspaceWatches(watch), Signed(member, watch, reservations), Election(member, queue), Lock(queue))
+    watches = KeyspaceWatches(watch)
+    waiting = (watches, Signed(member, watch, reservations), Election(member, queue, watches), Lock(queue, watches))
     cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
     for service in (*data, *waiting, *cluster, NodesService(member), Health(member), Monitoring(member), Reflection()):
         service.register(methods)

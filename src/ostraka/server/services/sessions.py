@@ -1,14 +1,17 @@
 """Ostraka's Sessions service: a client numbers its requests, so that a repeated one is executed only once.
 
-The session itself is replicated state: `database.sessions`. `kv.default.request_of` reads a call's session metadata.
+The session itself is replicated state: `database.sessions`. It belongs to the keyspace in which it began.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from ostraka.api.packing import varint
-from ostraka.database.commands import Failure, RegisterSession
+from ostraka.database.commands import Failure, RegisterSession, Txn
+from ostraka.server.kv.sharded import packer_of, reply_of
+from ostraka.server.kv.sharded_commands import work_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
@@ -26,5 +29,9 @@ class Sessions:
 
     def begin(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Begin a session. A repeated call begins another one, which does no harm."""
-        done = yield Propose(RegisterSession(ask.nonce))
-        return done if isinstance(done, Failure) else self.member.packer.header(0) + b"\x10" + varint(done.client)
+        command = RegisterSession(ask.nonce)
+        if rpc.keyspace is None:
+            done = yield Propose(command)
+        else:
+            done = yield from reply_of(rpc, Txn(), partial(work_of, rpc, None, command))
+        return done if isinstance(done, Failure) else packer_of(rpc).header(0) + b"\x10" + varint(done.client)

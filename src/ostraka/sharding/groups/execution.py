@@ -112,8 +112,25 @@ def _executed_operations(command: Txn, done: TxnDone) -> Iterator[Operation | No
             yield operation
 
 
+def has_changes(response: Response) -> bool:
+    """True if the command with this result has written something."""
+    if isinstance(response, TxnDone):
+        return any(map(has_changes, response.responses))
+    return isinstance(response, PutDone) or (isinstance(response, DeleteDone) and response.deleted > 0)
+
+
+def committed_at(response: Response, revision: int) -> Response:
+    """The result for the client. As in etcd, operations before the first change have the revision before."""
+    if not (isinstance(response, TxnDone) and has_changes(response)):
+        return with_revision(response, revision)
+    first = [*map(has_changes, response.responses)].index(True)
+    before = [with_revision(each, revision - 1) for each in response.responses[:first]]
+    after = [with_revision(each, revision) for each in response.responses[first + 1 :]]
+    return TxnDone(revision, response.succeeded, (*before, committed_at(response.responses[first], revision), *after))
+
+
 def with_revision(response: Response, revision: int) -> Response:
-    """The reply to an executed command, with the commit timestamp in place of UNDECIDED_REVISION.
+    """The reply to an executed command, with this revision in place of UNDECIDED_REVISION.
 
     UNDECIDED_REVISION - 1 is replaced, too: operations of a `Txn` before its first change report it.
     """

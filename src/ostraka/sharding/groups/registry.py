@@ -31,7 +31,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     encode,
 )
-from ostraka.sharding.groups.execution import with_revision
+from ostraka.sharding.groups.execution import committed_at
 from ostraka.sharding.groups.machine import TableSection
 
 _decode_result: Final = msgspec.msgpack.Decoder(Response | Failure).decode
@@ -88,7 +88,7 @@ class Registry:
             del self._ending[lease]
         if terms.session is not None:
             result = terms.result or error_messages.REPLY_DISCARDED
-            reply = result if isinstance(result, Failure) else with_revision(result, timestamp)
+            reply = result if isinstance(result, Failure) else committed_at(result, timestamp)
             self._sessions.keep_reply(_as_request(terms.session), encode(reply), terms.session.user)
 
     # ---- Leases ------------------------------------------------------------------------------------------------------

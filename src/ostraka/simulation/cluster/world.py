@@ -54,6 +54,7 @@ from ostraka.simulation.workloads.permissions import Permissions
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided, Workload
 from ostraka.simulation.workloads.sharded_histories import any_sharded
+from ostraka.simulation.workloads.sharded_leases import ShardedLeases
 from ostraka.simulation.workloads.transactions import Transactions
 from ostraka.simulation.workloads.watches import Watches
 from ostraka.storage.birth_record import Birth
@@ -571,6 +572,7 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     "levels": Levels,
     **HISTORIES,
     "sharded": any_sharded,
+    "sharded-leases": ShardedLeases,
     "buckets": BucketClients,
     "mix": Mix,
 }

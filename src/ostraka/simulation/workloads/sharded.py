@@ -122,6 +122,7 @@ class ShardedWorkload(RecordedWorkload):
 
     uses_data_nodes = True
     KEYSPACE = "sharded"
+    CHANGES_USERS = True
     KEYS: ClassVar[tuple[bytes, ...]]  # The second group begins with the second key. Ranges may be split at each.
 
     def __init__(self, world: World, dice: Dice) -> None:
@@ -138,7 +139,8 @@ class ShardedWorkload(RecordedWorkload):
         super().begin()
         self._create_keyspace()
         self._change_ranges()
-        self._permissions.run()
+        if self.CHANGES_USERS:
+            self._permissions.run()
 
     def operation(self) -> tuple[str, Value, Any]:
         """Choose an operation that writes only until the faults have ended. See `RecordedWorkload`."""

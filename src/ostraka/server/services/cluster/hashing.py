@@ -2,6 +2,8 @@
 
 A hash reads all rows in small pieces, over a pinned view of the state. HashKV first waits until the compacted rows are
 removed. So its result does not depend on a member's progress with the removal.
+
+In a sharded keyspace, both cover the keys at one revision, as the replicas that this node uses have them.
 """
 
 from __future__ import annotations
@@ -23,10 +25,14 @@ from ostraka.database.compaction import CHECKSUM_MODULUS, change_checksum
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
+from ostraka.server.kv.sharded import packer_of
+from ostraka.server.kv.sharded_pages import hash_keys
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, StopTimeout
+from ostraka.sharding import steps
+from ostraka.sharding.commands import ListHeldRanges
 from ostraka.storage.table.backing import Pair, Pinned
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
 
@@ -56,12 +62,16 @@ class Hashing:
 
     def hash(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Hash all replicated rows."""
+        if rpc.keyspace is not None:
+            return (yield from self._hash_sharded(rpc, None))
         header = self.member.packer.header(self.member.read(ReadStatus()).revision)
         crc = yield from self._hash_rows(rpc, b"\x01", None, _add_row)
         return header + bytes(etcd.HashResponse(hash=crc).SerializeToString())
 
     def hash_kv(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Hash the history up to a revision."""
+        if rpc.keyspace is not None:
+            return (yield from self._hash_sharded(rpc, ask.revision))
         while (overview := self.member.read(ReadStatus())).is_sweeping:
             yield Propose(Sweep())
             yield StopTimeout()
@@ -82,6 +92,24 @@ class Hashing:
         crc = (crc + last.checksum) % CHECKSUM_MODULUS
         response = etcd.HashKVResponse(hash=crc, compact_revision=last.previous_revision, hash_revision=revision)
         return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
+
+    def _hash_sharded(self, rpc: Rpc, wanted: int | None) -> Steps[Result]:
+        """`wanted`: the revision in the request of HashKV; None for Hash."""
+        snapshot = yield Coordinate(rpc.sharded.coordinator.snapshot())
+        held = yield Coordinate(steps.ask(rpc.sharded.keyspace.ledger, ListHeldRanges()))
+        revision = wanted or snapshot.timestamp
+        if not 0 < revision <= snapshot.timestamp:
+            return FUTURE_REVISION if revision > 0 else COMPACTED
+        if self.running >= MAX_CONCURRENT_HASHES:
+            return TOO_MANY_REQUESTS
+        self.running += 1
+        try:
+            crc = yield from hash_keys(rpc, revision)
+        finally:
+            self.running -= 1
+        of_history = etcd.HashKVResponse(hash=crc, compact_revision=held.compacted or -1, hash_revision=revision)
+        response = etcd.HashResponse(hash=crc) if wanted is None else of_history
+        return packer_of(rpc).header(snapshot.timestamp) + bytes(response.SerializeToString())
 
     def _hash_rows(self, rpc: Rpc, start: bytes, stop: bytes | None, add: Add) -> Steps[int]:
         """Hash the rows between these two keys. Other requests run in between."""

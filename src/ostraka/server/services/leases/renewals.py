@@ -13,12 +13,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ostraka.database.commands import Failure, LeaseId, LeaseRenew, LeaseRenewed, decode_reply, encode
+from ostraka.database.commands import Failure, LeaseId, LeaseRenew, LeaseRenewed, Reply, decode_reply, encode
 from ostraka.errors import OstrakaError, Outdated, Overloaded
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.sharding.commands import RenewLeases
+from ostraka.sharding.recovery import propose
 
 Renewed = Callable[[LeaseId, int, int, OstrakaError | None], None]
 """Called once with the lease, the store's revision and the TTL (0: no such lease), or with an error."""
@@ -31,9 +34,9 @@ RETRY_INTERVAL: Final[Duration] = 50 * MILLISECOND
 
 
 class LeaseRenewals:
-    """Renews leases for all clients of one member."""
+    """Renews leases for all clients of one member, in the default group or in a sharded keyspace."""
 
-    def __init__(self, host: Host, group: Group, timeout: Duration) -> None:
+    def __init__(self, host: Host, group: Group | OpenKeyspace, timeout: Duration) -> None:
         """`timeout`: the time after which a keep-alive is not retried any more."""
         self._host: Final = host
         self._group: Final = group
@@ -65,15 +68,19 @@ class LeaseRenewals:
             self._current_batch, self._next_batch = batch, {}
         else:
             self._current_batch = {lease: batch.pop(lease) for lease in list(batch)[:MAX_LEASES_PER_COMMAND]}
-        self._group.propose(Request(encode(LeaseRenew(tuple(self._current_batch)))), self._answered)
+        ids, group = tuple(self._current_batch), self._group
+        if isinstance(group, OpenKeyspace):
+            group.run(propose(group.keyspace.ledger, RenewLeases(ids)), self._answered)
+        else:
+            group.propose(Request(encode(LeaseRenew(ids))), self._answered)
 
-    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
+    def _answered(self, reply: bytes | Reply | None, error: OstrakaError | None) -> None:
         asked, self._current_batch = self._current_batch, {}
         if reply is None:
             assert error is not None, "there must be a reply or an error"
             self._failed(asked, error)
             return
-        done = decode_reply(reply)
+        done = decode_reply(reply) if isinstance(reply, bytes) else reply
         if isinstance(done, Failure):  # A mirror, which may be about to open.
             self._failed(asked, Outdated(done.message.removeprefix("ostraka: ")))
             return

@@ -6,12 +6,14 @@ Departs: LeaseKeepAlive and LeaseTimeToLive are ordered like writes, so every me
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
 from ostraka.database.commands import (
     Command,
+    Failure,
     LeaseGrant,
     LeaseId,
     LeaseList,
@@ -20,18 +22,23 @@ from ostraka.database.commands import (
     LeaseTimeToLive,
     ListLeases,
 )
+from ostraka.database.etcd_enums import PermissionKind
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Dice
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.server.kv.any_keyspace import command_handler
+from ostraka.server.kv.sharded import coordinate, packer_of
+from ostraka.server.kv.sharded_commands import caller_of, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
-from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import ReadIndex, Result, Steps
 from ostraka.server.services.leases.renewals import LeaseRenewals
+from ostraka.sharding.permissions import permitted
+from ostraka.sharding.steps import Work
 from ostraka.translation.leases import grant_response, time_to_live_response
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import ServerCall
 
 PATH: Final = "/etcdserverpb.Lease/"
 MAX_PENDING_KEEP_ALIVES: Final = 1000
@@ -46,7 +53,7 @@ class Lease:
     def __init__(self, member: Member) -> None:
         self.member: Final = member
         self.keep_alives: Final = member.tally(f"{PATH}LeaseKeepAlive")
-        self.renewals: Final = LeaseRenewals(member.host, member.group, member.request_timeout)
+        self._renewals: Final[dict[OpenKeyspace | None, LeaseRenewals]] = {}
         self.streams: Final[dict[KeepAlives, None]] = {}
         # As in etcd, one and a half election timeouts in whole seconds. `leader_timeout` is three election timeouts.
         self._min_ttl: Final = -(-member.leader_timeout // (2 * SECOND))
@@ -61,22 +68,45 @@ class Lease:
 
     def keep_alive(self, rpc: Rpc) -> KeepAlives:
         """Serve a new stream of keep-alives."""
-        stream = KeepAlives(self, rpc.call)
+        stream = KeepAlives(self, rpc, self._renewals_in(rpc.keyspace))
         self.streams[stream] = None
         self.member.require_leader(rpc.call, stream.end)
         return stream
+
+    def _renewals_in(self, keyspace: OpenKeyspace | None) -> LeaseRenewals:
+        if keyspace not in self._renewals:
+            member = self.member
+            self._renewals[keyspace] = LeaseRenewals(member.host, keyspace or member.group, member.request_timeout)
+            if keyspace is not None:
+                keyspace.on_deleted.append(partial(self._deleted, keyspace))
+        return self._renewals[keyspace]
+
+    def _deleted(self, keyspace: OpenKeyspace) -> None:
+        del self._renewals[keyspace]
+        for stream in [each for each in self.streams if each.rpc.keyspace is keyspace]:
+            stream.end((Status.NOT_FOUND, f"ostraka: the keyspace {keyspace.keyspace.name} was deleted"))
 
     def _grant(self, ask: Any) -> Command:
         return LeaseGrant(ask.ID or new_id(self.member.host.dice), max(ask.TTL, self._min_ttl))
 
     def _leases(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        if rpc.keyspace is None:
+            return self._default_leases(rpc)
+        ledger = rpc.keyspace.keyspace.ledger
+        return coordinate(
+            rpc,
+            partial(LeaseTimeToLive, 0),
+            lambda version: permitted(ledger, version, _sharded_leases(rpc)),
+            _leases_response,
+        )
+
+    def _default_leases(self, rpc: Rpc) -> Steps[Result]:
         yield ReadIndex()
         found: LeaseList = self.member.read(ListLeases())
         access = self.member.access
         if access.enabled and (refusal := access.leases_refusal(rpc.call, found.ids)) is not None:
             return refusal
-        response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
-        return self.member.packer.header(found.revision) + bytes(response.SerializeToString())
+        return _leases_response(self.member.packer, found)
 
     def _stop(self) -> None:
         for stream in list(self.streams):
@@ -89,10 +119,12 @@ class KeepAlives:
     The answers for different leases may have another order than the requests.
     """
 
-    def __init__(self, service: Lease, call: ServerCall) -> None:
+    def __init__(self, service: Lease, rpc: Rpc, renewals: LeaseRenewals) -> None:
+        self.rpc: Final = rpc
+        self._renewals: Final = renewals
         self._service: Final = service
         self._member: Final = service.member
-        self._call: Final = call
+        self._call: Final = rpc.call
         self._pending = 0
         self._half_closed = False
         self._ended = False
@@ -102,12 +134,17 @@ class KeepAlives:
         ask = parse_message(etcd.LeaseKeepAliveRequest, message, self.end)
         if ask is None:
             return
-        access = self._member.access
-        if access.enabled and (refusal := access.command_refusal(self._call, LeaseRevoke(ask.ID))) is not None:
+        access, keyspace = self._member.access, self.rpc.keyspace
+        name = "" if keyspace is None else keyspace.keyspace.name
+        if access.enabled and (refusal := access.command_refusal(self._call, LeaseRevoke(ask.ID), name)) is not None:
             self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
             return
         self._pending += 1
-        self._service.renewals.renew(ask.ID, self._call.guarded(self._renewed))
+        if keyspace is None:
+            self._renew(ask.ID, None, None)
+        else:
+            checking = using_leases(self.rpc, caller_of(self.rpc), (ask.ID,), None)
+            keyspace.run(checking, partial(self._renew, ask.ID), self._call.abort)
         if self._is_full():
             self._call.pause()
 
@@ -132,6 +169,14 @@ class KeepAlives:
             refuse(self._call, self._service.keep_alives, refusal)
             self._close()
 
+    def _renew(self, lease: LeaseId, refused: Failure | None, error: OstrakaError | None) -> None:
+        if error is not None:
+            self.end(self._member.refusal(error))
+        elif refused is not None:
+            self.end((refused.code, refused.message))
+        else:
+            self._renewals.renew(lease, self._call.guarded(self._renewed))
+
     def _renewed(self, lease: LeaseId, revision: int, ttl: int, error: OstrakaError | None) -> None:
         self._pending -= 1
         if self._ended:
@@ -140,7 +185,7 @@ class KeepAlives:
             self.end(self._member.refusal(error))
             return
         packed = b"\x10" + varint(lease) if lease else b""
-        self._call.send(self._member.packer.header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
+        self._call.send(packer_of(self.rpc).header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
         self._go_on()
 
     def _go_on(self) -> None:
@@ -168,6 +213,18 @@ def new_id(dice: Dice) -> LeaseId:
     while not (drawn := dice.getrandbits(63)):
         pass
     return drawn
+
+
+def _sharded_leases(rpc: Rpc) -> Work[LeaseList | Failure]:
+    caller = caller_of(rpc)
+    found = yield from rpc.sharded.coordinator.leases.all()
+    refused: Failure | None = yield from using_leases(rpc, caller, found.ids, None, PermissionKind.READ)
+    return refused or found
+
+
+def _leases_response(packer: Packer, found: LeaseList) -> bytes:
+    response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
+    return packer.header(found.revision) + bytes(response.SerializeToString())
 
 
 def _revoke(ask: Any) -> Command:

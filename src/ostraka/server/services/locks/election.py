@@ -6,22 +6,28 @@ database ends with the status Unknown and the database's text.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from ostraka.api.packing import Packer
 from ostraka.api.services import METHODS
 from ostraka.database.access.users import NOBODY, Caller
-from ostraka.database.commands import KeyValue, RangeDone
+from ostraka.database.commands import Failure, KeyValue, RangeDone
+from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
+from ostraka.server.kv.any_keyspace import command_handler, execute_sharded
+from ostraka.server.kv.sharded import packer_of
+from ostraka.server.kv.sharded_commands import execute_for
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
-from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import ReadIndex, Result, Steps
-from ostraka.server.services.locks.lock_queue import LockCall, LockQueue, LockWaiter
+from ostraka.server.services.locks.lock_call import LockCall
+from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.server.services.locks.queue_index import ByQueue
+from ostraka.server.services.watch.sharded import InnerWatch, KeyspaceWatches
 from ostraka.translation.elections import (
     CAMPAIGN,
     LEADER,
@@ -38,7 +44,6 @@ from ostraka.translation.elections import (
 from ostraka.translation.locks import owner_query, queue_range
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import ServerCall
 
 MAX_UNREAD_BYTES: Final = 1 << 20
 """Maximum unread bytes of an observer. Above it, leaders are skipped; the latest is sent once all bytes are read."""
@@ -47,10 +52,12 @@ MAX_UNREAD_BYTES: Final = 1 << 20
 class Election:
     """The Election service of one member."""
 
-    def __init__(self, member: Member, queue: LockQueue) -> None:
+    def __init__(self, member: Member, queue: LockQueue, watches: KeyspaceWatches) -> None:
         self.member: Final = member
         self.queue: Final = queue
-        self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()
+        self.watches: Final = watches
+        self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()  # Those of the default keyspace.
+        self.streams: Final[dict[Observer, None]] = {}  # Those of all keyspaces.
         member.group.observers.append(self._applied)
         member.group.on_installed.append(self._installed)
         member.access.on_change.append(self._permissions_changed)
@@ -73,15 +80,20 @@ class Election:
             leader.name, leader.key, leader.rev, leader.lease = ask.name, waiter.key, waiter.token, waiter.lease
             return packer.header(waiter.put_revision) + bytes(response.SerializeToString())
 
-        LockCall(self.queue, rpc, elected).acquire(ask.name, ask.lease, ask.value)
+        LockCall(self.queue, self.watches, rpc, elected).acquire(ask.name, ask.lease, ask.value)
 
     def observe(self, rpc: Rpc) -> Observer:
         """Serve a stream that sends the present leader, and all later ones."""
-        observer = Observer(self, rpc.call)
+        observer = Observer(self, rpc) if rpc.keyspace is None else ShardedObserver(self, rpc)
         self.member.require_leader(rpc.call, observer.end)
         return observer
 
     def _leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        if rpc.keyspace is not None:
+            found = yield from execute_sharded(rpc, owner_query(ask.name))
+            if isinstance(found, Failure):
+                return Status.UNKNOWN, found.message
+            return leader_or_refusal(packer_of(rpc), found, ask)
         yield ReadIndex()
         refusal = self.member.access.read_refusal(rpc.call, *queue_range(ask.name))
         if refusal is not None:
@@ -109,14 +121,12 @@ class Election:
 
     def _permissions_changed(self) -> None:
         """End the streams whose users have lost the permission to read the election."""
-        for observers in list(self.observers):
-            for observer in list(observers):
-                observer.call.attempt(observer.end_if_refused)
+        for observer in list(self.streams):
+            observer.call.attempt(observer.end_if_refused)
 
     def _stop(self) -> None:
-        for observers in list(self.observers):
-            for observer in list(observers):
-                observer.end(SERVER_STOPPED)
+        for observer in list(self.streams):
+            observer.end(SERVER_STOPPED)
 
 
 class Observer:
@@ -125,9 +135,10 @@ class Observer:
     A client that doesn't read may miss values in between, but never the last one.
     """
 
-    def __init__(self, service: Election, call: ServerCall) -> None:
+    def __init__(self, service: Election, rpc: Rpc) -> None:
         self._service: Final = service
-        self.call: Final = call
+        self._rpc: Final = rpc
+        self.call: Final = rpc.call
         self._name: bytes | None = None
         self._user = NOBODY
         self._leader = b""  # The leader's key; empty if there is no leader.
@@ -149,7 +160,7 @@ class Observer:
             user = self._service.member.access.identify_for_long(self.call)
             if isinstance(user, Caller):
                 self._user = user
-                self._service.member.group.read_index(self.call.guarded(self._readable))
+                self._begin()
             else:
                 self.end((Status.UNKNOWN, user[1]))
 
@@ -189,16 +200,25 @@ class Observer:
             self.read_leader()
 
     def read_leader(self) -> None:
-        """Read the present leader from the local state, and send it."""
+        """Read the present leader, and send it."""
         if self._ended or self._name is None or self.call.unsent > MAX_UNREAD_BYTES:
             return
-        found: RangeDone | None = self._service.member.query(owner_query(self._name))
+        self._read(self._name)
+
+    def _read(self, name: bytes) -> None:
+        found: RangeDone | None = self._service.member.query(owner_query(name))
         if found is None:
             self.end(SERVER_STOPPED)
-            return
+        else:
+            self._show(found)
+
+    def _show(self, found: RangeDone) -> None:
         self._must_read, self._seen_revision, self._leader = False, found.revision, b""
         for pair in found.kvs:
             self._send(found.revision, pair)
+
+    def _begin(self) -> None:
+        self._service.member.group.read_index(self.call.guarded(self._readable))
 
     def _readable(self, error: OstrakaError | None) -> None:
         if self._ended:
@@ -208,13 +228,15 @@ class Observer:
             return
         assert self._name is not None, "it was asked for"
         self._service.observers.setdefault(self._name, {})[self] = None
+        self._service.streams[self] = None
         self.end_if_refused()
         self.read_leader()
 
     def end_if_refused(self) -> None:
         """End the stream if its user lacks the permission to read the election."""
         assert self._name is not None, "only streams with a name are observers"
-        refusal = self._service.member.access.read_refusal_now(self._user, *queue_range(self._name))
+        keyspace = "" if self._rpc.keyspace is None else self._rpc.keyspace.keyspace.name
+        refusal = self._service.member.access.read_refusal_now(self._user, *queue_range(self._name), keyspace)
         if refusal is not None:
             self.end((Status.UNKNOWN, refusal[1]))
 
@@ -228,15 +250,56 @@ class Observer:
                 self._must_read = True
                 return
             self._last_sent = pair.key, pair.mod_revision
-            self.call.send(leader_response(member.packer, revision, pair))
+            self.call.send(leader_response(packer_of(self._rpc), revision, pair))
             if self.call.unsent:
                 member.unread.total += size
 
     def _close(self) -> None:
         self._ended = True
+        self._service.streams.pop(self, None)
         self._service.member.forget_stream(self.call)
         self._service.queue.release(self.call)
         if self._name is not None and (observers := self._service.observers.get(self._name)) is not None:
             observers.pop(self, None)
             if not observers:
                 self._service.observers.remove(self._name)
+
+
+class ShardedObserver(Observer):
+    """An observer in a sharded keyspace. It reads the leader from a snapshot, and watches the queue from there on."""
+
+    _watch: InnerWatch | None = None
+
+    def _begin(self) -> None:
+        self._service.streams[self] = None
+        self.read_leader()
+
+    def _read(self, name: bytes) -> None:
+        def answered(found: RangeDone | Failure | OstrakaError) -> None:
+            if isinstance(found, Failure):
+                self.end((Status.UNKNOWN, found.message))
+            elif isinstance(found, OstrakaError):
+                self.end(self._service.member.refusal(found))
+            elif not self._ended:
+                watch, keys = self._service.watches.of(self._rpc.sharded), Interval(*queue_range(name))
+                self._watch = InnerWatch(watch, keys, found.revision, self.call.guarded(self._changed))
+                self._show(found)
+
+        self._stop_watching()
+        self._must_read = False  # So no second read begins meanwhile.
+        execute_for(self._rpc, self._user, owner_query(name), answered)
+
+    def _changed(self, changes: Sequence[Change] | None) -> None:
+        self._must_read |= changes is None
+        for change in changes or ():
+            self.on_change(change)
+        self.read_leader_if_needed()
+
+    def _stop_watching(self) -> None:
+        if self._watch is not None:
+            self._watch.close()
+            self._watch = None
+
+    def _close(self) -> None:
+        self._stop_watching()
+        super()._close()

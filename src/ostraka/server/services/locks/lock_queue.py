@@ -15,9 +15,8 @@ Evidence: tests/server/test_lock_queue.py, tests/simulation/test_locks.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from ostraka.api.packing import Packer
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.commands import (
     Compare,
@@ -47,12 +46,10 @@ from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
-from ostraka.server.rpc.calls import Rpc, abort_all
-from ostraka.server.rpc.steps import CallRefused
+from ostraka.server.rpc.calls import abort_all
 from ostraka.server.services.leases.service import new_id
 from ostraka.server.services.locks.queue_index import ByQueue, QueueOrder, key_id
 from ostraka.translation.locks import (
-    FENCING_TOKEN,
     NOT_LEADER,
     SESSION_EXPIRED,
     SESSION_TTL,
@@ -60,9 +57,10 @@ from ostraka.translation.locks import (
     queue_key,
     queue_range,
 )
-from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
-from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
+
+if TYPE_CHECKING:
+    from ostraka.server.services.locks.lock_call import LockCall
 
 MAX_WAITING_BYTES = 32 << 20
 """Maximum size of the names and values of all waiting callers and observers. They take about five times as much."""
@@ -181,9 +179,9 @@ class LockQueue:
             self.host.clock.call_soon(waiter.guarded(waiter.check))
 
     def _permissions_changed(self) -> None:
-        for name in self._names:
-            for waiter in name.waiters:
-                self.host.clock.call_soon(waiter.guarded(waiter.end_if_refused))
+        for call in self.calls:
+            if call.waiter.token:  # Otherwise its put is under way, and a check follows.
+                self.host.clock.call_soon(call.waiter.guarded(call.waiter.end_if_refused))
 
 
 class LockWaiter:
@@ -209,6 +207,7 @@ class LockWaiter:
         self.put_revision = 0  # The store's revision when the key was put.
         self.granted_revision = 0  # The store's revision when ownership was confirmed.
         self.awaited_key = b""
+        self.keyspace = ""  # The name of a sharded keyspace; "": the default one.
         self.queue: Final = queue
         self.guarded: Final = guarded
         self.name: Final = name
@@ -230,7 +229,7 @@ class LockWaiter:
         """Delete the key of a caller that has left, so that others don't wait for it."""
         if not self._is_finished:
             self._is_finished = True
-            self.queue.remove(self)
+            self._stop_waiting()
             self._clean_up()
 
     def check(self) -> None:
@@ -305,7 +304,7 @@ class LockWaiter:
         """Give up if the user has lost the permission to read the queue. Returns True if the waiter is finished."""
         if self._is_finished:
             return True
-        refusal = self.queue.access.read_refusal_now(self._user, *queue_range(self.name))
+        refusal = self.queue.access.read_refusal_now(self._user, *queue_range(self.name), self.keyspace)
         if refusal is not None:
             self._settle(Failure(*refusal))
         return refusal is not None
@@ -318,10 +317,13 @@ class LockWaiter:
 
     def _settle(self, result: Failure | OstrakaError | None) -> None:
         self._is_finished = True
-        self.queue.remove(self)
+        self._stop_waiting()
         if result is not None:
             self._clean_up()
         self._settled(result)
+
+    def _stop_waiting(self) -> None:
+        self.queue.remove(self)
 
     def _clean_up(self) -> None:
         """Try to delete the key. If this fails, the key is deleted when its lease ends."""
@@ -331,13 +333,12 @@ class LockWaiter:
             self._propose_cleanup(if_created_in(self.key, self.token, DeleteRange(self.key)))
 
     def _propose_cleanup(self, command: Any) -> None:
-        self.queue.group.propose(Request(encode(self.queue.access.for_server(command))), lambda reply, error: None)
+        self._execute(None, command, lambda _: None)
 
     def _propose(self, command: Any, then: Callable[[Any], None]) -> None:
         """Propose a command and call `then` with its reply or error, unless the caller has left meanwhile."""
 
-        def answered(reply: bytes | None, error: OstrakaError | None) -> None:
-            result = error if reply is None else decode_reply(reply)
+        def answered(result: Any) -> None:
             if result == AUTH_OLD_REVISION and not self._is_finished:
                 self._propose(command, then)  # Users or roles have changed since the command was proposed.
             elif not self._is_finished:
@@ -346,8 +347,15 @@ class LockWaiter:
                 self.token = _token(result)
                 self._clean_up()
 
-        request = Request(encode(self.queue.access.for_user(self._user, command)))
-        self.queue.group.propose(request, self.guarded(answered))
+        self._execute(self._user, command, answered)
+
+    def _execute(self, user: Caller | None, command: Any, then: Callable[[Any], None]) -> None:
+        """Call `then` with the reply or error of a command. `user` None: it needs no permission."""
+        access = self.queue.access
+        request = Request(encode(access.for_server(command) if user is None else access.for_user(user, command)))
+        self.queue.group.propose(
+            request, self.guarded(lambda reply, error: then(error if reply is None else decode_reply(reply)))
+        )
 
 
 def _pair(done: TxnDone) -> KeyValue:
@@ -360,53 +368,3 @@ def _pair(done: TxnDone) -> KeyValue:
 def _token(done: TxnDone) -> int:
     """The create revision of the key: that of this transaction, or an earlier one."""
     return done.revision if done.succeeded else _pair(done).create_revision
-
-
-class LockCall:
-    """A gRPC call that is answered when its caller owns the name."""
-
-    def __init__(self, queue: LockQueue, rpc: Rpc, pack: Callable[[Packer, LockWaiter], bytes]) -> None:
-        self._queue: Final = queue
-        self._rpc: Final = rpc
-        self.call: Final = rpc.call
-        self._pack: Final = pack
-        self._waiter: LockWaiter
-
-    def acquire(self, name: bytes, lease: LeaseId, value: bytes) -> None:
-        """Wait for the name."""
-        user = self._rpc.member.access.identify_for_long(self.call)
-        if not isinstance(user, Caller):
-            raise CallRefused((Status.UNKNOWN, user[1]))
-        if not self._queue.reserve(self.call, len(name) + len(value)):
-            raise CallRefused(TOO_MANY_REQUESTS)
-        self._waiter = LockWaiter(self._queue, name, lease, value, self._settled, user, self.call.guarded)
-        self._queue.calls[self] = None
-        self.call.on_cancel = self._cancelled
-        self._waiter.begin()
-        if self.call.inbox is not None:
-            self.call.inbox.answered()  # The caller may wait for long. Other large requests must not wait with it.
-
-    def stop(self) -> None:
-        """Refuse the call, since this member is about to stop."""
-        del self._queue.calls[self]
-        self._waiter.cancel()
-        self._rpc.refuse(SERVER_STOPPED)
-
-    def _cancelled(self) -> None:
-        """Give up: the client has cancelled the call, or its deadline has passed."""
-        if self._queue.calls.pop(self, self) is None:
-            self._queue.release(self.call)
-            self._rpc.tally.handled[Status.CANCELLED] += 1
-            self._waiter.cancel()
-
-    def _settled(self, result: Failure | OstrakaError | None) -> None:
-        del self._queue.calls[self]
-        self._queue.release(self.call)
-        if result is None:
-            self._rpc.tally.handled[Status.OK] += 1
-            self.call.send(self._pack(self._rpc.member.packer, self._waiter))
-            self.call.finish(trailers=((FENCING_TOKEN, str(self._waiter.token)),))
-        elif isinstance(result, Failure):
-            self._rpc.refuse((Status.UNKNOWN, result.message))
-        else:
-            self._rpc.refuse(self._rpc.member.refusal(result))

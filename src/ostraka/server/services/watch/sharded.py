@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.database.commands import HistoryPage, KeyValue
+from ostraka.database.watches.watch import ChangeBatch, EventFilter, Watcher
+from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import StorageError
 from ostraka.model.ids import Duration
 from ostraka.model.machine import Change
@@ -36,18 +38,54 @@ class KeyspaceWatches:
 
     def open(self, rpc: Rpc) -> Receiver:
         """Serve a new stream."""
-        keyspace = rpc.keyspace
-        if keyspace is None:
-            return self._default.open(rpc.call)
+        return (self._default if rpc.keyspace is None else self.of(rpc.keyspace)).open(rpc.call)
+
+    def of(self, keyspace: OpenKeyspace) -> ShardedWatch:
+        """The watches of a keyspace that is not deleted."""
         name = keyspace.keyspace.name
         if name not in self._watches:
-            self._watches[name] = ShardedWatch(rpc.member, keyspace, self._default.progress_interval)
+            self._watches[name] = ShardedWatch(self._default.member, keyspace, self._default.progress_interval)
             keyspace.on_deleted.append(partial(self._end, name))
-        return self._watches[name].open(rpc.call)
+        return self._watches[name]
 
     def _end(self, name: str) -> None:
         """End all watches of a deleted keyspace."""
-        self._watches.pop(name).close((Status.NOT_FOUND, f"ostraka: the keyspace {name} was deleted"))
+        watch = self._watches.pop(name)
+        watch.close((Status.NOT_FOUND, f"ostraka: the keyspace {name} was deleted"))
+        for each in list(watch.inner):
+            each.tell(None)
+
+
+class InnerWatch:
+    """A watch for the server's own use, such as a wait for a lock. Implements `Sink`."""
+
+    full = False
+
+    def __init__(
+        self, watch: ShardedWatch, keys: Interval, revision: int, changed: Callable[[Sequence[Change] | None], None]
+    ) -> None:
+        """Call `changed` with all changes after this revision; with None if some are lost, so that it must read."""
+        self._watch: Final = watch
+        self._changed: Final = changed
+        self._watcher: Final = Watcher(keys, EventFilter(), 0, revision, self)
+        watch.inner[self] = None
+        watch.watchers.add(self._watcher)
+        watch.schedule()
+
+    def close(self) -> None:
+        self._watch.inner.pop(self, None)
+        self._watch.watchers.remove(self._watcher)
+
+    def tell(self, changes: Sequence[Change] | None) -> None:
+        """Call `changed` in a later turn, where it may add and remove watches."""
+        self._watch.member.host.clock.call_soon(lambda: self._changed(changes) if self in self._watch.inner else None)
+
+    def deliver(self, watcher: Watcher, batch: ChangeBatch) -> int:
+        self.tell(batch.changes)
+        return 0
+
+    def compacted(self, watcher: Watcher, revision: int) -> None:
+        self.tell(None)
 
 
 class ShardedWatch(Watch):
@@ -55,6 +93,7 @@ class ShardedWatch(Watch):
 
     def __init__(self, member: Member, keyspace: OpenKeyspace, progress_interval: Duration) -> None:
         self._keyspace: Final = keyspace
+        self.inner: Final[dict[InnerWatch, None]] = {}
         self._feed: ChangeFeed | PulledFeed
         self._observed: list[Group] = []  # The replicas that the feed observes; none for a `PulledFeed`.
         self._is_new_feed = True  # The feed has not reached the revision of the watches yet.

@@ -1,0 +1,84 @@
+"""The calls that wait for a lock or a leadership, in either kind of keyspace."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ostraka.api.packing import Packer
+from ostraka.database.access.users import Caller
+from ostraka.database.commands import (
+    Failure,
+    LeaseId,
+)
+from ostraka.errors import OstrakaError
+from ostraka.server.kv.sharded import packer_of
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.steps import CallRefused
+from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
+from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
+from ostraka.server.services.watch.sharded import KeyspaceWatches
+from ostraka.translation.locks import (
+    FENCING_TOKEN,
+)
+from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, TOO_MANY_REQUESTS
+from ostraka.transport.http2.errors import Status
+
+
+class LockCall:
+    """A gRPC call that is answered when its caller owns the name."""
+
+    def __init__(
+        self, queue: LockQueue, watches: KeyspaceWatches, rpc: Rpc, pack: Callable[[Packer, LockWaiter], bytes]
+    ) -> None:
+        self._queue: Final = queue
+        self._watches: Final = watches
+        self._rpc: Final = rpc
+        self.call: Final = rpc.call
+        self._pack: Final = pack
+        self.waiter: LockWaiter
+
+    def acquire(self, name: bytes, lease: LeaseId, value: bytes) -> None:
+        """Wait for the name."""
+        user = self._rpc.member.access.identify_for_long(self.call)
+        if not isinstance(user, Caller):
+            raise CallRefused((Status.UNKNOWN, user[1]))
+        keyspace = self._rpc.keyspace
+        if keyspace is not None and self._rpc.member.lacks_space(self.call, self._rpc.size, keyspace):
+            raise CallRefused((Status.UNKNOWN, NO_SPACE[1]))
+        if not self._queue.reserve(self.call, len(name) + len(value)):
+            raise CallRefused(TOO_MANY_REQUESTS)
+        place = self._queue, name, lease, value, self._settled, user, self.call.guarded
+        self.waiter = (
+            LockWaiter(*place) if self._rpc.keyspace is None else ShardedWaiter(self._rpc, self._watches, *place)
+        )
+        self._queue.calls[self] = None
+        self.call.on_cancel = self._cancelled
+        self.waiter.begin()
+        if self.call.inbox is not None:
+            self.call.inbox.answered()  # The caller may wait for long. Other large requests must not wait with it.
+
+    def stop(self) -> None:
+        """Refuse the call, since this member is about to stop."""
+        del self._queue.calls[self]
+        self.waiter.cancel()
+        self._rpc.refuse(SERVER_STOPPED)
+
+    def _cancelled(self) -> None:
+        """Give up: the client has cancelled the call, or its deadline has passed."""
+        if self._queue.calls.pop(self, self) is None:
+            self._queue.release(self.call)
+            self._rpc.tally.handled[Status.CANCELLED] += 1
+            self.waiter.cancel()
+
+    def _settled(self, result: Failure | OstrakaError | None) -> None:
+        del self._queue.calls[self]
+        self._queue.release(self.call)
+        if result is None:
+            self._rpc.tally.handled[Status.OK] += 1
+            self.call.send(self._pack(packer_of(self._rpc), self.waiter))
+            self.call.finish(trailers=((FENCING_TOKEN, str(self.waiter.token)),))
+        elif isinstance(result, Failure):
+            self._rpc.refuse((Status.UNKNOWN, result.message))
+        else:
+            self._rpc.refuse(self._rpc.member.refusal(result))

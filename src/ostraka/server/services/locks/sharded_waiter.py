@@ -1,0 +1,79 @@
+"""A caller's place in the queue of a lock or election in a sharded keyspace.
+
+This node may have no replica of the queue. So the caller reads the key before its own, and watches this key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from ostraka.database.access.users import Caller
+from ostraka.database.commands import Failure, Range, Txn
+from ostraka.database.etcd_enums import SortOrder, SortTarget
+from ostraka.database.watches.watch_index import Interval
+from ostraka.errors import OstrakaError
+from ostraka.model.machine import Change
+from ostraka.server.kv.sharded_commands import execute_for
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.services.locks.lock_queue import LockWaiter
+from ostraka.server.services.watch.sharded import InnerWatch, KeyspaceWatches
+from ostraka.translation.locks import SESSION_EXPIRED, queue_range
+
+
+class ShardedWaiter(LockWaiter):
+    """A waiter whose commands and reads go to the coordinator of its keyspace."""
+
+    def __init__(self, rpc: Rpc, watches: KeyspaceWatches, *place: Any) -> None:
+        """`place`: the arguments of `LockWaiter`."""
+        super().__init__(*place)
+        self.keyspace = rpc.sharded.keyspace.name
+        self._rpc: Final = rpc
+        self._watches: Final = watches
+        self._watch: InnerWatch | None = None
+
+    def check(self) -> None:
+        self._stop_waiting()
+        if not self.end_if_refused():
+            last = Range(
+                *queue_range(self.name),
+                1,
+                0,
+                SortOrder.DESCEND,
+                SortTarget.CREATE,
+                keys_only=True,
+                max_create_revision=self.token - 1,
+            )
+            self._propose(Txn((), (last, Range(self.key, keys_only=True))), self._checked)
+
+    def _checked(self, done: Any) -> None:
+        """Take ownership if our key is the first in one snapshot."""
+        if isinstance(done, Failure | OstrakaError):
+            self._settle(done)
+            return
+        before, own = [each.kvs for each in done.responses]
+        if not own or own[0].create_revision != self.token:
+            self._settle(SESSION_EXPIRED)
+        elif before:
+            key = Interval(before[0].key, before[0].key + b"\0")
+            self._watch = InnerWatch(
+                self._watches.of(self._rpc.sharded), key, done.revision, self.guarded(self._changed)
+            )
+        else:
+            self.granted_revision = done.revision
+            self._settle(None)
+
+    def _changed(self, changes: Sequence[Change] | None) -> None:
+        if changes is None or any(change.new is None for change in changes):
+            self.check()
+
+    def _check_applied_state(self) -> None:
+        self.check()
+
+    def _stop_waiting(self) -> None:
+        if self._watch is not None:
+            self._watch.close()
+            self._watch = None
+
+    def _execute(self, user: Caller | None, command: Any, then: Callable[[Any], None]) -> None:
+        execute_for(self._rpc, user, command, then)

@@ -1,0 +1,216 @@
+"""Leases and sessions of a sharded keyspace, on one node with real groups."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.database import error_messages
+from ostraka.database.commands import Compare, DeleteRange, LeaseGrant, LeaseTimeToLive, Put, PutDone, Range, Txn
+from ostraka.database.error_messages import LEASE_NOT_FOUND
+from ostraka.errors import LeaseNotFound
+from ostraka.model.ids import SECOND
+from ostraka.sharding import leases
+from ostraka.sharding.commands import (
+    ABORTED,
+    BeginMove,
+    BeginSession,
+    Decide,
+    DecideBatch,
+    DecideOnTerms,
+    Drop,
+    ExpireLeases,
+    Freeze,
+    Leased,
+    Outcome,
+    Prepare,
+    ReadLeases,
+    RenewLeases,
+    Resolve,
+    SessionRequest,
+    Terms,
+    TxnId,
+    Write,
+)
+from ostraka.sharding.groups import overlay
+from ostraka.sharding.permissions import require
+from ostraka.sharding.recovery import propose
+
+from .local_group import LocalGroup, key, make_ledger_shard, make_shard, prepare, txn
+from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
+from .test_batches import start_together, together
+from .test_coordinator import tampered, values
+
+DEAD = TxnId(1, 9, 9, 1)
+
+
+@pytest.fixture
+def keyspace():
+    """The lease 7 lives for three seconds, and has a key in each group."""
+    keyspace = LocalKeyspace()
+    grant(keyspace, 7, b"a", b"z")
+    return keyspace
+
+
+def grant(keyspace, lease, *names):
+    keyspace.run(keyspace.coordinator.leases.grant(LeaseGrant(lease, 3)))
+    keyspace.run(keyspace.coordinator.execute(Txn((), tuple(Put(name, b"", lease) for name in names))))
+
+
+def lead(keyspace, seconds):
+    """Let time pass, and do what the ledger's leader does. Returns the keys that each revision has deleted."""
+    deleted = {}
+    for group in keyspace.groups.values():
+        group.observers.append(
+            lambda _, outcome: [
+                deleted.setdefault(each.revision, set()).add(each.key) for each in outcome.changes if each.new is None
+            ]
+        )
+    for _ in range(seconds):
+        keyspace.start(keyspace.coordinator.leases.expire())
+        keyspace.advance(SECOND)
+    return list(deleted.values())
+
+
+def on_terms(number, start=1, **terms):
+    return DecideOnTerms(txn(start, number), (), terms=Terms(**terms))
+
+
+def test_the_keys_of_a_lease_vanish_at_one_revision_in_all_groups(keyspace):
+    revision = keyspace.run(keyspace.coordinator.leases.revoke(7)).revision
+    assert values(keyspace, revision - 1) == {"a": "", "z": ""} and values(keyspace, revision) == {}
+    assert keyspace.run(keyspace.coordinator.leases.revoke(7)) == LEASE_NOT_FOUND
+    with pytest.raises(LeaseNotFound):
+        keyspace.run(keyspace.coordinator.commit(0, (), [Write(b"z", Leased(b"", 7), 0)], b"request"))
+
+
+def test_a_lease_expires_a_ttl_after_its_last_renewal_and_then_the_ledger_is_idle(keyspace):
+    keyspace.run(require(LEDGER, 5))
+    assert lead(keyspace, 2) == [] and keyspace.run(propose(LEDGER, RenewLeases((7, 8)))).ttls == (3, 0)
+    keyspace.run(propose(LEDGER, ExpireLeases((7,))))
+    assert lead(keyspace, 2) == [] and lead(keyspace, 2) == [{b"a", b"z"}]
+    del keyspace.proposed[:]
+    assert lead(keyspace, 2) == keyspace.proposed == []
+
+
+@pytest.mark.parametrize("is_batched", [False, True])
+def test_a_put_that_races_with_the_end_of_its_lease_leaves_no_key(is_batched):
+    results = set()
+    for turns in range(-3, 4):
+        keyspace = LocalKeyspace()
+        grant(keyspace, 7, b"a")
+        works = [keyspace.coordinator.execute(Put(b"y", b"", 7)), keyspace.coordinator.leases.revoke(7)]
+        started = []
+        for work in works if turns > 0 else reversed(works):
+            started += start_together(keyspace, work) if is_batched else [keyspace.start(work)]
+            for _ in range(abs(turns)):
+                keyspace.turn()
+        results |= {type(each).__name__ for each in keyspace.finish(*started)}
+        assert values(keyspace) == {}
+    assert results == {"PutDone", "Failure", "LeaseRevoked"}
+
+
+def test_the_ledger_gives_no_keys_or_renewals_to_a_lease_that_is_ending():
+    ledger = LocalGroup(make_ledger_shard)
+    ledger.submit(on_terms(1, grant=LeaseGrant(7, 3)), on_terms(2, revoked=(7,)))
+    ledger.machine.load(ledger.table)
+    assert ledger.do(on_terms(3, attached=(7,))) == LEASE_NOT_FOUND and ledger.do(RenewLeases((7,))).ttls == (0,)
+    assert ledger.do(DecideBatch(Decide(txn(1, 4), ()), 0, 2, (), (), {}, ((7, (1,)),))).skipped == (1,)
+
+
+def test_late_commands_do_not_concern_a_new_lease_with_the_same_id():
+    ledger, granted = LocalGroup(make_ledger_shard), {"grant": LeaseGrant(7, 3)}
+    ended = {"start": 3, "emptied": (7,), "is_last": True}
+    first = [on_terms(1, attached=(7,)), on_terms(2, **granted), on_terms(3, revoked=(7,)), on_terms(4, **ended)]
+    ledger.submit(*first, *first)
+    assert ledger.read(ReadLeases(None)) == {}
+    ledger.do(on_terms(5, **granted))
+    assert ledger.submit(*first)[0] == Outcome(ABORTED) and not ledger.read(ReadLeases(None))[7].ending
+    assert ledger.submit(on_terms(6, revoked=(7,)), on_terms(7, **ended))[1] == LEASE_NOT_FOUND
+
+
+def test_the_end_finds_a_committed_key_that_is_no_version_yet(keyspace):
+    locked = keyspace.run(propose(RIGHT, Prepare(DEAD, 1, (), (Write(b"y", Leased(b"", 7), 0),))))
+    keyspace.run(propose(LEDGER, DecideOnTerms(DEAD, ((RIGHT, locked.index),), terms=Terms((7,)))))
+    keyspace.run(keyspace.coordinator.leases.revoke(7))
+    assert values(keyspace) == {}
+
+
+def test_a_key_that_leaves_its_lease_during_the_end_stays(keyspace):
+    def overtake(step):
+        yield from keyspace.coordinator.execute(Put(b"z", b"mine"))
+        yield from keyspace.coordinator.execute(Put(b"a", b"still leased", ignore_lease=True))
+        return (yield step)
+
+    revoke = keyspace.coordinator.leases.revoke(7)
+    keyspace.run(tampered(revoke, lambda step: type(getattr(step, "command", None)) is Prepare and overtake(step)))
+    assert values(keyspace) == {"z": "mine"}
+
+
+def test_the_leader_completes_the_end_that_a_dead_node_began_and_puts_wait_for_it(keyspace):
+    keyspace.run(propose(LEDGER, DecideOnTerms(DEAD, (), terms=Terms(revoked=(7,)))))
+    put = keyspace.start(keyspace.coordinator.execute(Put(b"b", b"", 7)))
+    assert lead(keyspace, 1) == put == []
+    assert lead(keyspace, 1) == [{b"a", b"z"}] and put == [LEASE_NOT_FOUND]
+
+
+def test_the_index_of_a_lease_moves_with_its_range(keyspace):
+    run, coordinator = keyspace.run, keyspace.coordinator
+    run(coordinator.execute(Put(b"y", b"", 7)))
+    run(coordinator.change_ranges(BeginMove(b"m", 1, LEFT)))
+    run(coordinator.tidy())
+    keyspace.advance(SECOND)
+    run(coordinator.execute(Put(b"y", b"mine")))
+    assert run(coordinator.leases.time_to_live(LeaseTimeToLive(7, True))).keys == (b"a", b"z")
+    assert lead(keyspace, 4) == [{b"a", b"z"}]
+
+
+def test_a_dropped_range_leaves_no_index():
+    shard = LocalGroup(make_shard)
+    shard.submit(
+        prepare(txn(1), "", "ab", Leased(b"", 7)), Resolve(((txn(1), 2),)), Freeze(key(b"a"), 2), Drop(key(b"a"), 3)
+    )
+    assert [row[9:] for row in shard.table.rows if row.startswith(b"k")] == [b"b"]
+
+
+def test_many_leases_end_in_few_transactions_and_none_is_divided(keyspace, monkeypatch):
+    monkeypatch.setattr(leases, "MAX_BYTES_TOGETHER", 20_000)
+    ids, coordinator = range(100, 700), keyspace.coordinator
+    together(keyspace, *[coordinator.leases.grant(LeaseGrant(each, 1)) for each in ids])
+    together(
+        keyspace, *[coordinator.execute(Put(b"%c%d" % (letter, each), b"", each)) for each in ids for letter in b"az"]
+    )
+    deleted = lead(keyspace, 5)
+    assert sum(map(len, deleted)) == 1202 and 3 < len(deleted) < 10
+    assert all({b"a" + each[1:], b"z" + each[1:]} <= names for names in deleted for each in names)
+
+
+def test_a_lease_with_more_keys_than_a_request_may_delete_ends_in_parts(keyspace, monkeypatch):
+    monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 500)
+    monkeypatch.setattr(leases, "MAX_BYTES_TOGETHER", 500)
+    grant(keyspace, 8, *[b"%c%d" % (letter, number) for number in range(20) for letter in b"az"])
+    assert max(map(len, lead(keyspace, 5))) < 12 and values(keyspace) == {}
+    assert keyspace.run(keyspace.coordinator.leases.all()).ids == ()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Put(b"z", b"1", prev_kv=True),
+        DeleteRange(b"a", b"\0"),
+        Put(b"x", ignore_value=True),
+        Txn((Compare(b"x"),), (), (Put(b"y"),)),
+    ],
+)
+def test_a_session_repeats_the_first_result_also_if_that_has_written_nothing(keyspace, command):
+    run, execute = keyspace.run, keyspace.coordinator.execute
+    client = run(propose(LEDGER, BeginSession(1))).client
+    request = SessionRequest(client, 1, 0, "ann")
+    first, twin = together(keyspace, execute(command, request), execute(command, request))
+    run(execute(Put(b"x")))
+    before = run(keyspace.coordinator.read(Range(b"a", b"\0"))).kvs
+    assert first == twin == run(execute(command, request))
+    assert run(execute(command, SessionRequest(client, 1, 0, "bob"))) == error_messages.REPLY_OF_ANOTHER_USER
+    assert run(execute(command, SessionRequest(client + 1, 1, 0))) == error_messages.SESSION_UNKNOWN
+    assert run(keyspace.coordinator.read(Range(b"a", b"\0"))).kvs == before
+    assert isinstance(run(execute(Put(b"b"), SessionRequest(client, 2, 1))), PutDone)
+    assert run(execute(command, request)) == error_messages.REPLY_DISCARDED

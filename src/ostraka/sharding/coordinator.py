@@ -30,7 +30,7 @@ from ostraka.database.commands import (
     Response,
     Txn,
 )
-from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
+from ostraka.database.error_messages import COMPACTED, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
 from ostraka.database.mvcc import OPEN_END
 from ostraka.database.txn import is_read_only
 from ostraka.errors import (
@@ -110,7 +110,7 @@ from ostraka.sharding.reads import (
     snapshot_since,
 )
 from ostraka.sharding.recovery import propose, recover, wait_for_holder
-from ostraka.sharding.routing import owner_of_all, parts_by_owner
+from ostraka.sharding.routing import owner_of_all, parts_by_owner, parts_of
 from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Start, Together, Work
 from ostraka.sharding.tickets import expected_response, ticket_of_command, ticket_of_commit
 
@@ -208,10 +208,10 @@ class Coordinator:
                 if ticket is None or ticket.compares:  # Probably, one of them is false.
                     break
             snapshot: Snapshot = yield Ask(self.ledger, READ_CLOCK)
-            first_start, is_fresh, pause = snapshot.timestamp, False, MOVE_PAUSE
+            first_start, pause = snapshot.timestamp, MOVE_PAUSE
             while True:
-                group = None if session or leases_of(command) else owner_of_all(snapshot.ranges, command)
-                if group is None or (isinstance(command, Txn) and is_read_only(command)):
+                group = None if session else owner_of_all(snapshot.ranges, command)
+                if group is None or _needs_snapshot(command):
                     reply = yield from self._memory.run(
                         partial(self._execute_at_snapshot, command, first_start, session)
                     )
@@ -227,13 +227,12 @@ class Coordinator:
                     reply = yield from self._execute_in(group, Execute(txn, first_start, command), key)
                     if isinstance(reply, PutDone):
                         written = reply.revision
-                if isinstance(reply, Response | Failure) and (reply != FUTURE_REVISION or is_fresh):
+                if isinstance(reply, Response | Failure):
                     return reply
                 if isinstance(reply, NotMine):
                     yield Pause(pause)
                     pause = min(2 * pause, MAX_MOVE_PAUSE)
                 snapshot = yield from fresh_snapshot(self.ledger)
-                is_fresh = True
         finally:
             if key:
                 self._queues.leave(key, written)
@@ -731,6 +730,14 @@ def _result(response: Response | Failure, reply: Reply) -> Reply:
     if not (isinstance(reply, Outcome) and reply.timestamp):
         return reply
     return response if isinstance(response, Failure) else committed_at(response, reply.timestamp)
+
+
+def _needs_snapshot(command: Put | DeleteRange | Txn) -> bool:
+    """True if a command only reads, or depends on what only the ledger knows: leases, or the newest revision."""
+    for part in parts_of(command):
+        if (isinstance(part, Put) and part.lease) or (isinstance(part, Range) and part.revision):
+            return True
+    return isinstance(command, Txn) and is_read_only(command)
 
 
 def _contended_key(command: Put | DeleteRange | Txn) -> bytes:

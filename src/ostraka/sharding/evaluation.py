@@ -18,6 +18,7 @@ from ostraka.database.commands import (
     DeleteRange,
     Failure,
     LeaseId,
+    Operation,
     Put,
     Range,
     RangeDone,
@@ -31,14 +32,14 @@ from ostraka.database.lease import row_key
 from ostraka.database.mvcc import OPEN_END, append_change, put_error
 from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
-from ostraka.sharding.commands import KeyRange, Snapshot, Write
+from ostraka.sharding.commands import UNDECIDED_REVISION, KeyRange, ListHeldRanges, Snapshot, Timestamp, Write
 from ostraka.sharding.groups.execution import as_txn, execute, is_blind, response_to
 from ostraka.sharding.groups.locks import merged, overlap
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE, read_snapshot
 from ostraka.sharding.routing import keys_of, parts_of
-from ostraka.sharding.steps import Work
+from ostraka.sharding.steps import Ask, Work
 
 Evaluated = tuple[Response | Failure, Sequence[Write], Sequence[KeyRange]]
 """The command's result, its writes, and the keys that it has read."""
@@ -80,7 +81,11 @@ class Evaluation:
                     if loaded.get(b"c" + pair.key) is None:
                         append_change(loaded, pair, 0)
         txn, table, budget = as_txn(self._command), Overlay(loaded), ResultBudget()
-        done, writes = execute(table, txn, self._snapshot.timestamp, 0, budget)
+        compacted = 0
+        if any(isinstance(part, Range) and part.revision for part in reading):
+            compacted = (yield Ask(self._ledger, ListHeldRanges())).compacted or -1
+            txn = _with_future_revisions(txn, self._snapshot.timestamp)
+        done, writes = execute(table, txn, self._snapshot.timestamp, compacted, budget)
         if isinstance(done, TxnDone):
             self._share.add(max(budget.result_bytes - self._share.used, 0))  # They replace what was loaded.
             done = yield from self._with_independent_reads(txn, done)
@@ -117,6 +122,17 @@ class Evaluation:
                 return found
             responses.append(found)
         return TxnDone(done.revision, done.succeeded, tuple(responses))
+
+
+def _with_future_revisions(command: Txn, now: Timestamp) -> Txn:
+    """Replace revisions after `now` by one that `execute` refuses. So the first invalid read decides the error."""
+
+    def marked(operation: Operation | None) -> Operation | None:
+        if isinstance(operation, Range) and operation.revision > now:
+            return replace(operation, revision=UNDECIDED_REVISION)
+        return _with_future_revisions(operation, now) if isinstance(operation, Txn) else operation
+
+    return Txn(command.compares, tuple(map(marked, command.success)), tuple(map(marked, command.failure)))
 
 
 def _needs_values(part: Compare | Put | Range | DeleteRange) -> bool:

@@ -27,6 +27,7 @@ from ostraka.sharding.commands import (
     Forgotten,
     FoundAt,
     KeyRange,
+    ListHeldRanges,
     ListPrepared,
     NotMine,
     ReadAt,
@@ -117,6 +118,8 @@ def read_snapshot(
     pairs: list[KeyValue] = []
     count, pause = 0, MOVE_PAUSE
     pieces = pieces_of(snapshot.ranges, wanted, at)
+    if not pieces and at < (yield Ask(ledger, ListHeldRanges())).compacted:
+        return error_messages.COMPACTED
     while pieces and (counts or not limited or len(pairs) <= query.limit):
         group, keys = pieces.pop(0)
         piece = query

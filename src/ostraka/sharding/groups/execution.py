@@ -123,7 +123,7 @@ def committed_at(response: Response, revision: int) -> Response:
     """The result for the client. As in etcd, operations before the first change have the revision before."""
     if not (isinstance(response, TxnDone) and has_changes(response)):
         return with_revision(response, revision)
-    first = [*map(has_changes, response.responses)].index(True)
+    first = next(place for place, each in enumerate(response.responses) if has_changes(each))
     before = [with_revision(each, revision - 1) for each in response.responses[:first]]
     after = [with_revision(each, revision) for each in response.responses[first + 1 :]]
     return TxnDone(revision, response.succeeded, (*before, committed_at(response.responses[first], revision), *after))
@@ -134,6 +134,9 @@ def with_revision(response: Response, revision: int) -> Response:
 
     UNDECIDED_REVISION - 1 is replaced, too: operations of a `Txn` before its first change report it.
     """
+
+    if isinstance(response, PutDone) and response.previous is None and response.revision == UNDECIDED_REVISION:
+        return PutDone(revision)
 
     def decided(number: int) -> int:
         return revision if number >= UNDECIDED_REVISION - 1 else number

@@ -83,6 +83,8 @@ fix: install
 bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/run.py --rounds 3 --seconds 1.5 --slices 3 --uncompiled-rows put-1,put-64,get-64
 	$(COMPILED)/bin/python benchmarks/transactions.py --rounds 3 --seconds 1.5 --touched 2 --contention low
+	$(COMPILED)/bin/python benchmarks/sharded_writes.py
+	$(COMPILED)/bin/python benchmarks/ledger.py
 	$(COMPILED)/bin/python benchmarks/raft_figures.py --only elections --kills 4
 	$(COMPILED)/bin/python benchmarks/engines.py --only load --nodes 3 --callers 64 --rounds 2 --seconds 2
 	$(COMPILED)/bin/python benchmarks/consistency.py --rounds 3 --seconds 1

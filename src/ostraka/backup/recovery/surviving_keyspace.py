@@ -79,7 +79,10 @@ class SurvivingKeyspace:
             for each, replica in replicas
             if self._recovered.is_intact(each) and (placement is None or replica.node in placement.nodes)
         }
-        self.has_all_commits &= have_all_commits(survivors[0].birth.consensus, log.members, intact)
+        members = log.members
+        if placement is not None and not placement.is_changing and self._recovered.has_all_commits:
+            members = [Members(tuple([each.id for each in placement.replicas]))]  # Earlier ones have handed over.
+        self.has_all_commits &= have_all_commits(survivors[0].birth.consensus, members, intact)
         self._tables[group], self._machines[group] = table, self._make_machine(group, table)
         self._last[group] = Entry(applied.index, applied.epoch, applied.stamp)
         if group == self._ledger:

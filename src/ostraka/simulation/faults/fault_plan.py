@@ -16,6 +16,7 @@ from ostraka.simulation.faults import data_loss, faults, link_faults
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.node_changes import NodeChanges
+from ostraka.simulation.faults.replica_moves import ReplicaMoves
 from ostraka.simulation.faults.signed_lies import SignedLies
 from ostraka.simulation.faults.traitors import TRAITOR_FAULTS
 from ostraka.simulation.faults.upgrades import Upgrades
@@ -102,7 +103,7 @@ FIRST_SEED_WITH_CONNECTION_FAULTS: Final = 10_000
 """Lower seeds don't draw these faults, because tests, mutants and labs rely on their runs."""
 
 FAULTS_BY_NAME: Final = STANDARD_FAULTS | {
-    name_of(kind): kind for kind in (*CONNECTION_FAULTS, *BYZANTINE_FAULTS, *MIX_FAULTS, NodeChanges)
+    name_of(kind): kind for kind in (*CONNECTION_FAULTS, *BYZANTINE_FAULTS, *MIX_FAULTS, NodeChanges, ReplicaMoves)
 }
 """All faults by command-line name."""
 

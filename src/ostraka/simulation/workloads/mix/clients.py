@@ -16,12 +16,14 @@ from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
+from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.simulation.cluster.client_process import ClientProcess
 from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.faults.replica_moves import ReplicaMoves
 from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.judges.keyspaces import DEFAULT, NEVER, KeyspaceJudge
 from ostraka.simulation.workloads.mix.buckets import BucketCalls
@@ -76,6 +78,8 @@ class Mix(Programs):
         one_in = pick(dice, (1, 3, 3, 3, 8, 8, 8, 8))
         drawn = draw_faults(self.world.dice, [each for each in tolerated if each is not Upgrades])
         own = draw_faults(self.world.dice, MIX_FAULTS)
+        if self._sharded and len(self.world.all_nodes) > DEFAULT_REPLICAS:
+            own.append(PlannedFault(ReplicaMoves))
         return [*[each for each in drawn if roll(dice, one_in) == 0], *own]
 
     def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:

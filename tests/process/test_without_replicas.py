@@ -1,0 +1,47 @@
+"""A keyspace with one replica of each group on three processes: watches, backups and `recover`."""
+
+import pytest
+
+from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.cli.__main__ import main
+from ostraka.client import Client
+from tests.conftest import CONSENSUS
+
+PAIRS = {b"%c%d" % (first, number): b"%d" % number * 300_000 for number in range(3) for first in b"xka"}
+
+
+def saved_pairs(path):
+    return {pair.key: pair.value for pair in newest_pairs(open_backup(path))}
+
+
+@pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT has no sharded keyspaces")
+def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp_path, capsys):
+    cluster = start(1)
+    (member,), first, second = cluster.nodes, cluster.add_data_node(), cluster.add_data_node()
+    cluster.await_ready()
+    create = ["keyspace", "create", "orders", "--sharded", "--replicas", "1", "--groups", "3", "--split", "h", "p"]
+    assert main([*create, "--endpoints", member.endpoint]) == 0
+    with Client([first.endpoint], keyspace="orders") as writer, Client([second.endpoint], keyspace="orders") as reader:
+        with reader.watch(b"a", b"z") as watch:
+            for key, value in PAIRS.items():
+                writer.put(key, value)
+            assert [next(watch).key for _ in PAIRS] == list(PAIRS)
+        assert {key: reader.get(key).value for key in PAIRS} == PAIRS
+    assert (
+        main(["snapshot", "save", str(tmp_path / "o.db"), "--keyspace", "orders", "--endpoints", first.endpoint]) == 0
+    )
+    assert saved_pairs(tmp_path / "o.db") == PAIRS
+
+    assert main(["node", "drain", second.name, "--endpoints", member.endpoint]) == 0  # Its group gets another log.
+    with Client([second.endpoint], keyspace="orders") as client, client.transaction() as transaction:
+        for key in PAIRS:
+            transaction.put(key, b"moved")
+    for node in cluster.all_nodes:
+        node.kill()
+    capsys.readouterr()
+    assert main(["recover", str(first.data), str(member.data), "--save-keyspaces", str(tmp_path / "all")]) == 0
+    assert saved_pairs(tmp_path / "all/orders.db") == dict.fromkeys(PAIRS, b"moved")
+    assert "missing" not in capsys.readouterr().out.lower().partition("orders.db")[2]
+    assert main(["recover", str(member.data), "--save-keyspaces", str(tmp_path / "some")]) == 1
+    assert "its replicas were on d1" in capsys.readouterr().out and not (tmp_path / "some/orders.db").exists()
+    assert main(["recover", str(first.data)]) != 0 and "add the --data-dir of a member" in capsys.readouterr().err

@@ -95,7 +95,7 @@ class Driver:
         except LoadFailed:
             return None
         found = [Lead(each.endpoint, each.term) for each in seen if {other.leader for other in seen} == {each.member}]
-        return found[0] if len(found) == 1 and len({each.term for each in seen}) == 1 else None
+        return found[0] if found and len({each.term for each in seen}) == 1 else None
 
     def fill(self, nodes: Sequence[Node]) -> None:
         """Write each key once, and wait until every node has all keys."""

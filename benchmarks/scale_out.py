@@ -1,31 +1,36 @@
 """Measures how the capacity of a sharded keyspace grows with the number of nodes.
 
-    .venv/bin/python benchmarks/scale_out.py [--nodes 3 12] [--callers 64] [--seconds 2] [--megabytes 320]
+    .venv/bin/python benchmarks/scale_out.py [--nodes 3 12] [--callers 256] [--seconds 2] [--megabytes 320]
 
 Each cluster has three members, and the other nodes are data nodes, in three zones. Its keyspace has three replicas, and
-one group for each node. The groups own equal parts of 10,000 keys. Each node has the same number of callers, who choose
+one group for each node. Each group owns 5,000 keys. Each node has the same number of callers, who choose
 keys at random, so most requests need other nodes.
 
 One machine can't show a speed-up. So the figure is the *capacity*: operations per second of CPU time of the busiest
 process. Nodes that share cores wait for them, and meanwhile their batches grow. So the figure holds for nodes under
-full load. At the end, large values replace all others, and the data directories are measured.
+full load. At the end, each cluster gets the same large values, and the data directories are measured.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import subprocess
 import time
 from dataclasses import replace
 from pathlib import Path
 
 from versus.cluster import NODES, Cluster, System
-from versus.driver import KEYS, Driver, LoadFailed, build
+from versus.driver import Driver, LoadFailed, build
 from versus.main import REPOSITORY, find_ostraka, positive, positive_int
 from versus.report import Row
 from versus.usage import describe_machine
 
+from ostraka.client import Client, Put, Txn
+from ostraka.storage.table.table import TABLE_DIRECTORY
+
 ROWS = {"puts": "put", "gets": "get", "transactions of two keys": "transact"}
+GROUP_KEYS = 5000
 ZONES = ("a", "b", "c")
 SETTLING_SECONDS = 3  # For the preferred leaders to take over, and for a flush.
 
@@ -33,7 +38,7 @@ SETTLING_SECONDS = 3  # For the preferred leaders to take over, and for a flush.
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 12], choices=range(NODES, 25), metavar="N")
-    parser.add_argument("--callers", type=positive_int, default=64, help="for each node")
+    parser.add_argument("--callers", type=positive_int, default=256, help="for each node")
     parser.add_argument("--seconds", type=positive, default=2.0, help="of load in each row, for each three nodes")
     parser.add_argument("--megabytes", type=int, default=320, help="of data for the directories; 0: omit this row")
     parser.add_argument("--program", help="the command `ostraka` of another build")
@@ -54,16 +59,23 @@ def main() -> None:
 
 def measure(system: System, directory: Path, size: int, options: argparse.Namespace) -> dict[str, float]:
     """All figures of one cluster."""
-    driver = Driver(build(directory), options.seconds * size / NODES, 0.2, options=("-keyspace=sharded",))
+    driver = Driver(
+        build(directory),
+        options.seconds * size / NODES,
+        0.2,
+        most_keys=size * GROUP_KEYS,
+        most_bytes=1 << 40,
+        options=("-keyspace=sharded",),
+    )
     figures: dict[str, float] = {}
     with Cluster(system, directory, zones=ZONES) as cluster:
         cluster.add_data_nodes(size - NODES)
         time.sleep(SETTLING_SECONDS)
         create = [system.command[0], "keyspace", "create", "sharded", "--sharded", "--groups", str(size), "--split"]
-        create += [f"bench/{KEYS * part // size:08}" for part in range(1, size)]
+        create += [f"bench/{GROUP_KEYS * part:08}" for part in range(1, size)]
         subprocess.run([*create, "--endpoints", cluster.nodes[0].client_url], check=True, stdout=subprocess.DEVNULL)
         time.sleep(SETTLING_SECONDS)
-        driver.fill(cluster.nodes)
+        fill(cluster, GROUP_KEYS * size, driver.value, 100)
         for name, do in ROWS.items():
             sample = driver.measure("", Row(name, do, options.callers * size), 0, cluster.nodes)
             if sample.void:
@@ -71,13 +83,23 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
             figures[f"{name}: capacity"] = 1e6 / sample.per_operation(max(sample.node_cpu_us))
             figures[f"{name}: CPU µs of all nodes"] = sample.cpu
         if options.megabytes > 0:
-            total = options.megabytes << 20
-            replace(driver, value=total // KEYS, most_bytes=total).fill(cluster.nodes)
+            fill(cluster, options.megabytes * 8, 128 << 10, 4)
             time.sleep(SETTLING_SECONDS)
             figures["largest data directory, MiB"] = max(
                 megabytes(cluster.directory / each.name) for each in cluster.nodes
             )
+            tables = [cluster.directory / each.name / TABLE_DIRECTORY for each in cluster.nodes]
+            figures["largest table, without log and reserve, MiB"] = max(map(megabytes, tables))
     return figures
+
+
+def fill(cluster: Cluster, keys: int, size: int, together: int) -> None:
+    """Put random values, `together` in a transaction. The groups take turns, so that no range has a reason to move."""
+    groups = len(cluster.nodes)
+    with Client([cluster.nodes[0].client_url], keyspace="sharded", timeout=60) as client:
+        for number in range(keys // together):
+            first = number % groups * GROUP_KEYS + number // groups * together
+            client.commit(Txn().then(*[Put(f"bench/{first + each:08}", os.urandom(size)) for each in range(together)]))
 
 
 def megabytes(directory: Path) -> int:

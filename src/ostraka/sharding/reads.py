@@ -47,6 +47,9 @@ from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Wor
 
 READ_CLOCK: Final = ReadClock()
 
+KNOWN: Final = -1
+"""In place of the timestamp of a read: the newest one that this node knows."""
+
 MOVE_PAUSE: Final[Duration] = 2 * MILLISECOND
 """The first pause before a request is repeated because its keys are moving. Each further pause is twice as long."""
 
@@ -87,14 +90,16 @@ def read(ledger: GroupId, query: Range, at: Timestamp, share: Share, counts: boo
     """Answer a range query: see `Coordinator.read`."""
     if refused := range_error(query):
         return refused
-    if at:
-        snapshot = yield from snapshot_since(ledger, at)
-    else:
-        snapshot = yield from fresh_snapshot(ledger)
-        at = query.revision if query.revision > 0 else snapshot.timestamp
-    if at > snapshot.timestamp:
+    snapshot = yield from (snapshot_since(ledger, at) if at else fresh_snapshot(ledger))
+    chosen = max(at or query.revision, 0)
+    if chosen > snapshot.timestamp:
         return error_messages.FUTURE_REVISION
-    return (yield from read_snapshot(ledger, snapshot, query, at, share, counts=counts))
+    while True:
+        found = yield from read_snapshot(ledger, snapshot, query, chosen or snapshot.timestamp, share, counts=counts)
+        if chosen or found != error_messages.COMPACTED:
+            return found
+        share.clear()  # The client has named no revision, so a compaction must not fail its read.
+        snapshot = yield from fresh_snapshot(ledger)
 
 
 def read_snapshot(

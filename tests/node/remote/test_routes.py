@@ -12,7 +12,7 @@ from ostraka.model.ids import SECOND
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import Decide, HasLocks, Prepare, ReadKeys, ReadOutcomes, Resolve, Split, TxnId, Write
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
-from ostraka.sharding.reads import READ_CLOCK, read_keys
+from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
 from ostraka.sharding.remote_steps import ANSWER_TYPES, Action, decode_result
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
@@ -156,6 +156,15 @@ def test_a_kept_snapshot_expires(cluster):
     revision = cluster.put(1, b"a", b"new").revision
     cluster.pause(100)
     assert cluster.run(5, step(Ask(LEDGER, READ_CLOCK))).timestamp >= revision
+
+
+def test_a_compaction_after_the_kept_snapshot_fails_no_read_without_a_revision(cluster):
+    cluster.get(5, b"k")
+    revision = cluster.put(1, b"k", b"new").revision
+    cluster.run(1, cluster.at(1).coordinator.compact(revision))
+    assert cluster.at(5).snapshot_now().timestamp < revision
+    found = cluster.run(5, cluster.at(5).coordinator.read(c.Range(b"k"), KNOWN))
+    assert found.kvs[0].mod_revision == revision <= found.revision
 
 
 def test_a_step_goes_on_elsewhere_if_its_replica_vanishes(cluster):

@@ -19,6 +19,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.range_load import RangeLoad
+from ostraka.node.keyspaces.read_rounds import ReadRounds
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.keyspaces.routes import MUST_WAIT, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
@@ -74,6 +75,7 @@ class OpenKeyspace:
         self.ledger: Final = self.routes.to(keyspace.ledger)
         self._runner: Final = StepRunner(self.routes)
         self.on_changed: Final[list[Callable[[], None]]] = []  # Called after the groups or replicas have changed.
+        self.rounds: Final[dict[bool, ReadRounds]] = {}  # At True, those of the reads that need no fresh snapshot.
         self._is_tidying = False
         self.is_deleted = False
         self.load = RangeLoad()
@@ -153,6 +155,8 @@ class OpenKeyspace:
         if at > snapshot.timestamp:
             return None
         group = owner_of(snapshot.ranges, key, at)
+        if group not in self.groups:
+            return None
         found = self.routes.to(group).ask_now(ReadAt(Range(key), at), snapshot.needed.get(group, 0))
         if not isinstance(found, FoundAt):
             return None

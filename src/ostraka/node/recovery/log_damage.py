@@ -90,6 +90,8 @@ def require_other_quorum(host: HostCore, group_id: GroupId, own_id: NodeId, dama
 
 
 def has_quorum_without(members: Members, node: NodeId) -> bool:
+    if set(members.outgoing).isdisjoint(members.voters):  # Multi-Paxos lists only those that leave.
+        members = Members(members.voters)
     return quorum_of(members)({*members.voters, *members.outgoing} - {node})
 
 

@@ -16,7 +16,6 @@ from ostraka.database.commands import (
     Failure,
     Put,
     PutDone,
-    Range,
     RangeDone,
     Txn,
     TxnDone,
@@ -24,7 +23,7 @@ from ostraka.database.commands import (
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.keyspaces.read_rounds import Ended, ReadRounds
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import UNCOUNTED
@@ -35,9 +34,8 @@ from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import Coordinate, ReadIndex, Result, Steps
 from ostraka.sharding.commands import FoundAt, ReadKeys, SessionRequest, Snapshot
-from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
-from ostraka.sharding.reads import fresh_snapshot, read_keys, snapshot_since
+from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
 
@@ -54,7 +52,6 @@ class ShardedKV(KeyspaceKV):
     def __init__(self, member: Member) -> None:
         self._access: Final = member.access
         self._points: Final = ReadBatches(self._answer_points)
-        self._remote_points: Final = ReadBatches(self._get_snapshots)
 
     def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result]:
         rpc.writes = True
@@ -95,31 +92,29 @@ class ShardedKV(KeyspaceKV):
         if read.query is not None or rpc.level is not None or self._access.enabled or keyspace.is_deleted:
             return self._read_snapshot(rpc, read)
         ledger = keyspace.ledger.local()
-        if ledger is None:
-            self._remote_points.add(rpc, read, None)
+        if ledger is None or len(keyspace.groups) < len(keyspace.keyspace.data):
+            may_be_old = bool(read.revision or read.serializable)
+            if may_be_old not in keyspace.rounds:
+                keyspace.rounds[may_be_old] = ReadRounds(rpc.member.host.clock, partial(self._begin_round, may_be_old))
+            keyspace.rounds[may_be_old].add((rpc, read))
         elif read.revision or read.serializable:
             self._answer_points([rpc], [read])
         else:
             self._points.add(rpc, read, ledger.group)
         return None
 
-    def _get_snapshots(self, rpcs: list[Rpc], reads: list[Read]) -> None:
-        """Answer the point reads of a turn whose ledgers are on other nodes."""
-        batches: dict[tuple[OpenKeyspace, bool], _Points] = {}
-        for place, rpc in enumerate(rpcs):
-            read = reads[place]
-            batches.setdefault((rpc.sharded, bool(read.revision or read.serializable)), []).append((rpc, read))
-        for (keyspace, may_be_old), points in batches.items():
-            ledger = keyspace.keyspace.ledger
-            _run_for(points, snapshot_since(ledger, 0) if may_be_old else fresh_snapshot(ledger), self._answer_at)
+    def _begin_round(self, may_be_old: bool, points: _Points, ended: Ended) -> None:
+        ledger = points[0][0].sharded.keyspace.ledger
+        work = snapshot_since(ledger, 0) if may_be_old else fresh_snapshot(ledger)
+        _run_for(points, ended, work, self._answer_at)
 
     def _answer_points(self, rpcs: list[Rpc], reads: list[Read]) -> None:
-        self._answer_at(list(zip(rpcs, reads, strict=True)), rpcs[0].sharded.snapshot_now())
+        self._answer_at(list(zip(rpcs, reads, strict=True)), lambda count: None, rpcs[0].sharded.snapshot_now())
 
-    def _answer_at(self, points: _Points, snapshot: Snapshot | None) -> None:
+    def _answer_at(self, points: _Points, ended: Ended, snapshot: Snapshot | None) -> None:
         """Answer point reads from a snapshot, if possible without a coordinator for each."""
         if snapshot is None or self._access.enabled or snapshot.permissions > self._access.state.version:
-            self._reply(0, points, [None] * len(points))
+            self._reply(0, points, ended, [None] * len(points))
             return
         keyspace, packer = points[0][0].sharded, packer_of(points[0][0])
         waiting: dict[GroupId, _Points] = {}
@@ -132,12 +127,14 @@ class ShardedKV(KeyspaceKV):
             else:
                 owner = owner_of(snapshot.ranges, read.key, read.revision or snapshot.timestamp)
                 waiting.setdefault(owner, []).append((rpc, read))
+        ended(len(points) - sum(map(len, waiting.values())))
         for group, of_group in waiting.items():
             query = ReadKeys([(read.key, read.revision or snapshot.timestamp) for _, read in of_group])
             work = read_keys(keyspace.keyspace.ledger, group, snapshot, query)
-            _run_for(of_group, work, partial(self._reply, snapshot.timestamp))
+            _run_for(of_group, ended, work, partial(self._reply, snapshot.timestamp))
 
-    def _reply(self, revision: int, points: _Points, answers: list[FoundAt | None]) -> None:
+    def _reply(self, revision: int, points: _Points, ended: Ended, answers: list[FoundAt | None]) -> None:
+        ended(len(points))
         packer = packer_of(points[0][0])
         for place, (rpc, read) in enumerate(points):
             found = answers[place]
@@ -158,15 +155,13 @@ class ShardedKV(KeyspaceKV):
 
         def begin(version: int) -> Work[RangeDone | Failure]:
             coordinator = keyspace.coordinator
-            if may_be_old and query.revision <= 0:
-                return permitted(coordinator.ledger, version, _read_known(coordinator, query, counts), is_local)
-            work = coordinator.read(query, max(query.revision, 0), counts)
+            work = coordinator.read(query, max(query.revision, 0) or (KNOWN if may_be_old else 0), counts)
             return permitted(coordinator.ledger, version, work, is_local)
 
         return begin
 
 
-def _run_for(points: _Points, work: Work[Any], proceed: Callable[[_Points, Any], None]) -> None:
+def _run_for(points: _Points, ended: Ended, work: Work[Any], proceed: Callable[[_Points, Ended, Any], None]) -> None:
     """Run one work for several reads. Its failure is theirs."""
 
     def abort(error: Exception) -> None:
@@ -174,17 +169,13 @@ def _run_for(points: _Points, work: Work[Any], proceed: Callable[[_Points, Any],
 
     def done(result: Any, error: OstrakaError | None) -> None:
         if error is None:
-            proceed(points, result)
+            proceed(points, ended, result)
         else:
+            ended(len(points))
             for rpc, _ in points:
                 refuse_sharded(rpc, error)
 
     points[0][0].sharded.run(work, done, abort)
-
-
-def _read_known(coordinator: Coordinator, query: Range, counts: bool) -> Work[RangeDone | Failure]:
-    snapshot = yield from snapshot_since(coordinator.ledger, 0)
-    return (yield from coordinator.read(query, snapshot.timestamp, counts))
 
 
 def _execute(rpc: Rpc, command: Command, version: int) -> Work[Any]:

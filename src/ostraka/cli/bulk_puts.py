@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from ostraka.client import Client, Transaction
+from ostraka.cli.connection import wait_for
+from ostraka.client import AsyncTransaction, Client, Transaction
 from ostraka.errors import TooLarge
 
 BATCH_BYTES: Final = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
@@ -19,14 +20,19 @@ def put_all(client: Client, pairs: Iterator[Any], check: Callable[[Transaction],
             with client.transaction() as t:
                 if check is not None:
                     check(t)
-                for pair in some:
-                    t.put(pair.key, pair.value)
+                wait_for(client, _put_each(t._wrapped, some))
             yield len(some)
         except TooLarge:  # A put is the shortest request, so it fits if the pair could be written at all.
             for pair in some:
                 client.put(pair.key, pair.value)
                 yield 1
         check = None
+
+
+async def _put_each(t: AsyncTransaction, pairs: list[Any]) -> None:
+    """Each blocking put would switch to the client's thread, which costs more than all other work."""
+    for pair in pairs:
+        await t.put(pair.key, pair.value)
 
 
 def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:

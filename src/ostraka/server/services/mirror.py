@@ -21,8 +21,8 @@ from ostraka.transport.http2.errors import Status
 
 NO_MIRRORS: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
-    "ostraka: a mirror needs Raft or Multi-Paxos, and all its members must have started with this version; nothing was "
-    "done",
+    "ostraka: a mirror or a restore needs Raft or Multi-Paxos, and all members must have started with this version; "
+    "nothing was done",
 )
 
 _EVENTS: Final = {

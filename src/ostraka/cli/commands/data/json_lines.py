@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import argparse
+import asyncio
 import os
 import shutil
 import sys
@@ -14,8 +16,9 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.cli.bulk_puts import put_all
-from ostraka.cli.connection import open_client
+from ostraka.cli.connection import client_arguments, open_client
 from ostraka.cli.request import DONE, add_keyspace_option, command_parser, integer, print_error
+from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.text import read_lines
 
@@ -41,15 +44,19 @@ def export_keys(arguments: Sequence[str]) -> int:
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     try:
-        with open_client(options) as client:
-            for pair in client.scan(prefix=os.fsencode(options.prefix), revision=options.rev, page=PAGE):
-                line = Line(*_fields(pair.key), *_fields(pair.value), f"{pair.lease:x}" if pair.lease else None)
-                sys.stdout.buffer.write(msgspec.json.encode(line) + b"\n")
+        asyncio.run(_print_lines(options))
     except BrokenPipeError:
         raise
     except (OstrakaError, OSError) as error:
         return print_error(Refused(f"{error}; the export is incomplete"))
     return DONE
+
+
+async def _print_lines(options: argparse.Namespace) -> None:
+    async with AsyncClient(options.endpoints, **client_arguments(options)) as client:
+        async for pair in client.scan(prefix=os.fsencode(options.prefix), revision=options.rev, page=PAGE):
+            line = Line(*_fields(pair.key), *_fields(pair.value), f"{pair.lease:x}" if pair.lease else None)
+            sys.stdout.buffer.write(msgspec.json.encode(line) + b"\n")
 
 
 def import_keys(arguments: Sequence[str]) -> int:

@@ -17,7 +17,7 @@ from ostraka.backup import bucket_file
 from ostraka.backup.contents import newest_pairs, open_backup
 from ostraka.backup.export import change_row, with_digest
 from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.manifest import MANIFEST
+from ostraka.backup.whole.manifest import MANIFEST, Part
 from ostraka.cli.__main__ import main
 from ostraka.cli.backup import progress, restoring, saving
 from ostraka.client import Client
@@ -75,8 +75,13 @@ class Embedded:
             return {
                 "default": list(root.scan(prefix="")),
                 "lease": (lease.grantedTTL, list(lease.keys)),
-                "orders": [(pair.key, pair.value) for pair in ada.scan("a", "zz")],
-                "settings": (orders.keyspace.data_groups, [each.key for each in orders.ranges]),
+                "orders": [(pair.key, pair.value, pair.lease) for pair in ada.scan("a", "zz")],
+                "leader": ada.get("lock/2").create_revision < ada.get("lock/1").create_revision,
+                "settings": (
+                    orders.keyspace.data_groups,
+                    orders.keyspace.replicas,
+                    [each.key for each in orders.ranges],
+                ),
                 "hits": [root.bucket("hits").counter(key).value() for key in "ab"],
                 "notes": self.notes.initials(),
             }
@@ -94,7 +99,7 @@ def old(tmp_path_factory):
             "put owner me --lease 7",
             f"put key {'1' * 300_000}",
             "put key 2",
-            "keyspace create orders --sharded --groups 3 --split g p",
+            "keyspace create orders --sharded --groups 3 --replicas 2 --split g p",
             "put --keyspace orders a 1",
             "put --keyspace orders z 2",
             "bucket create hits --type counter",
@@ -106,9 +111,13 @@ def old(tmp_path_factory):
             "role grant-permission reader read a zz --keyspace orders",
             "user grant-role ada reader",
             "auth enable",
-            f"backup save {directory}/backup {ROOT}",
         ):
             assert cluster.run(line) == 0, line
+        with cluster.client(keyspace="orders") as client:
+            client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=8, TTL=9999))
+            for key in ("lock/2", "lock/1", "lock/2"):
+                client.put(key, "", lease=8)
+        assert cluster.run(f"backup save {directory}/backup {ROOT}") == 0
         cluster.backup, cluster.saved = directory / "backup", cluster.content()
         assert (cluster.saved["hits"], cluster.saved["notes"]) == ([5, 7], "abc")
         yield cluster
@@ -267,6 +276,12 @@ def test_errors_of_s3_name_their_cause(s3, monkeypatch, capsys):
 @pytest.mark.parametrize(("ranges", "expected"), [(0, 0), (1000, 1000), (1001, 501), (5000, 1000)])
 def test_the_split_keys_fit_a_new_keyspace(ranges, expected):
     assert len(saving._splits([etcd.KeyspaceRange(key=b"%d" % number) for number in range(ranges)])) == expected
+
+
+@pytest.mark.parametrize(("nodes", "expected"), [(1, [1, 11, 50]), (3, [1, 11, 50]), (30, [1, 100, 300])])
+def test_a_smaller_cluster_gets_fewer_groups(nodes, expected):
+    parts = [Part("keyspace", "", "", groups=groups, replicas=3) for groups in (1, 100, 450)]
+    assert [min(restoring.room_for_groups(part, parts, nodes), part.groups) for part in parts] == expected
 
 
 def test_files_are_read_without_keeping_their_keys(tmp_path):

@@ -80,18 +80,30 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
             wanted = next(positions, None)
 
 
+def by_creation(pairs: Iterator[Any]) -> Iterator[Any]:
+    """These `KeyValue`s in the order of their create revisions. Raises StorageError."""
+    rows = ((pair.create_revision, pair.SerializeToString()) for pair in pairs)
+    for (pair,) in _query(("created", "pair"), rows, "SELECT pair FROM given ORDER BY created"):
+        yield etcd.KeyValue.FromString(pair)
+
+
 def _newest_positions(history: Iterator[KeyChange]) -> Iterator[int]:
-    """The position of each existing key's last change, in order. SQLite sorts in files, so the keys need no memory."""
+    """The position of each existing key's last change, in order."""
+    rows = ((each.pair.key, position, each.is_deletion) for position, each in enumerate(history) if each.pair.key)
+    # In SQLite, `deletes` is that of the row with the maximum.
+    query = "SELECT max(position), deletes FROM given GROUP BY key ORDER BY 1"
+    return (position for position, deletes in _query(("key", "position", "deletes"), rows, query) if not deletes)
+
+
+def _query(columns: tuple[str, ...], rows: Iterator[tuple[Any, ...]], query: str) -> Iterator[Any]:
+    """Run a query on the table `given` with these rows. SQLite sorts in temporary files, so they need no memory."""
     import sqlite3  # A server imports this module, too, but never comes here.
 
-    rows = ((each.pair.key, position, each.is_deletion) for position, each in enumerate(history) if each.pair.key)
     try:
         with closing(sqlite3.connect("", check_same_thread=False)) as database:
-            database.execute("CREATE TABLE history (key, position, is_deletion)")
-            database.executemany("INSERT INTO history VALUES (?, ?, ?)", rows)
-            # In SQLite, `is_deletion` is that of the row with the maximum.
-            newest = database.execute("SELECT max(position), is_deletion FROM history GROUP BY key ORDER BY 1")
-            yield from (position for position, is_deletion in newest if not is_deletion)
+            database.execute(f"CREATE TABLE given ({', '.join(columns)})")
+            database.executemany(f"INSERT INTO given VALUES ({', '.join('?' * len(columns))})", rows)
+            yield from database.execute(query)
     except sqlite3.OperationalError as error:
         raise StorageError(f"the backup's keys can't be sorted: {error}: set TMPDIR to a disk with room") from error
 

@@ -15,7 +15,6 @@ from ostraka.text import decode_text
 
 FORMAT: Final = 1
 MANIFEST: Final = "manifest.json"
-MAX_MANIFEST_BYTES: Final = 64 << 20
 PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.[0-9a-f]{12}\.part)?")
 """The names of the other files, also while they are written. The digits are random, and differ for each save."""
 
@@ -30,9 +29,10 @@ class Part(msgspec.Struct, omit_defaults=True):
     file: Annotated[str, msgspec.Meta(pattern=rf"^{PART_FILE.pattern}\Z")]
     size: int = 0
     sha256: str = ""
-    groups: Count = 0  # The following fields are the settings of a sharded keyspace.
+    groups: Count = 0  # The following fields are only for a sharded keyspace.
     replicas: Count = 0
     splits: list[bytes] = []
+    leases: dict[int, int] = {}  # The TTL of each, in seconds.
 
     @property
     def title(self) -> str:
@@ -61,8 +61,7 @@ class Manifest(_Format):
 
 def read_manifest(path: Path) -> Manifest:
     """Raises Corruption, NewerFormat, OSError."""
-    with path.open("rb") as file:
-        text = decode_text(file.read(MAX_MANIFEST_BYTES))
+    text = decode_text(path.read_bytes())
     try:
         if msgspec.json.decode(text, type=_Format).ostraka_backup > FORMAT:
             raise NewerFormat("a newer version of Ostraka has saved this backup: use that version")

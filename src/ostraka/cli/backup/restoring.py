@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import newest_pairs
+from ostraka.backup.contents import by_creation, newest_pairs
 from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
@@ -31,9 +32,11 @@ from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
-from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import ConfigurationError, LeaseNotFound, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
 from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
+from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
+from ostraka.server.services.keyspaces import MAX_FIRST_GROUPS
 
 CONFIRM_INTERVAL: Final = 1.0  # Seconds between two checks that no other restore has taken over.
 TAKEOVER_PAUSE = 6.0  # Seconds in which an earlier restore notices its end, and its last requests time out.
@@ -124,31 +127,55 @@ class Restore:
             progress.advance(len(pairs))
 
     def _load_keyspace(self, part: Part, path: Path, progress: Progress) -> None:
-        request = etcd.KeyspaceCreateRequest(name=part.name, sharded=True, data_groups=part.groups, splits=part.splits)
+        nodes = self._call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes
+        groups = _fitted(part, "groups", part.groups, room_for_groups(part, self._backup.manifest.parts, len(nodes)))
+        request = etcd.KeyspaceCreateRequest(
+            name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits
+        )
         self._call(f"{_KEYSPACES}/Create", request)
         revision = next_revision(self._backup.revisions[part.name])
         self._call(f"{_KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=part.name, revision=revision))
         with open_client(self._options, keyspace=part.name) as client:
-            for count in put_all(client, self._confirmed(newest_pairs(BboltFile(path)))):
+            file = BboltFile(path)
+            for count in put_all(client, (pair for pair in self._confirmed(newest_pairs(file)) if not pair.lease)):
                 progress.advance(count)
+            if part.leases:
+                self._load_leases(client, part.leases, file, progress)
+
+    def _load_leases(self, client: Client, ttls: dict[int, int], file: BboltFile, progress: Progress) -> None:
+        """Create a keyspace's leases, and put their keys one by one: locks and elections need their order."""
+        for lease, ttl in self._confirmed(ttls.items()):
+            client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=ttl))
+        for pair in self._confirmed(by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls)):
+            with suppress(LeaseNotFound):  # It has expired already.
+                client.put(pair.key, pair.value, lease=pair.lease)
+            progress.advance(1)
 
     def _load_bucket(self, part: Part, path: Path, progress: Progress) -> None:
         settings, pairs = bucket_file.read(path)
         members = self._call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest(linearizable=True)).members
-        settings.replicas = _fitted(part, settings.replicas, sum(not each.isLearner for each in members))
+        settings.replicas = _fitted(part, "replicas", settings.replicas, sum(not each.isLearner for each in members))
         for quorum in ("read", "write", "durable_write"):  # Quorums that have overlapped still do.
             setattr(settings, quorum, min(getattr(settings, quorum), settings.replicas))
         create_bucket(self._client, part.name, settings)
         for count in put_values(self._client, part.name, self._confirmed(pairs)):
             progress.advance(count)
 
-    def _confirmed(self, pairs: Iterator[Any]) -> Iterator[Any]:
-        for pair in pairs:
+    def _confirmed(self, items: Iterable[Any]) -> Iterator[Any]:
+        for item in items:
             self._confirm()
-            yield pair
+            yield item
 
 
-def _fitted(part: Part, replicas: int, available: int) -> int:
-    if replicas > available:
-        report(f"warning: the {part.title} had {replicas} replicas, but this cluster has room for {available}")
-    return min(replicas, available)
+def room_for_groups(part: Part, parts: list[Part], nodes: int) -> int:
+    """The groups that a keyspace can have on these nodes. Each keyspace gets one, and its share of the other room."""
+    keyspaces = [(each.groups, min(each.replicas or DEFAULT_REPLICAS, nodes)) for each in parts if each.groups]
+    free = (MAX_GROUPS - 1) * nodes - sum(replicas for _, replicas in keyspaces)
+    wanted = sum((groups - 1) * replicas for groups, replicas in keyspaces)
+    return min(1 + (part.groups - 1) * max(free, 0) // max(wanted, 1), MAX_FIRST_GROUPS)
+
+
+def _fitted(part: Part, what: str, saved: int, room: int) -> int:
+    if saved > room:
+        report(f"warning: the {part.title} had {saved} {what}, but this cluster has room for {room}")
+    return min(saved, room)

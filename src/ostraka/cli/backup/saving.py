@@ -27,6 +27,7 @@ from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.database.mirror.actions import Phase
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
+from ostraka.mirror.clusters import Source
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
 
@@ -86,7 +87,7 @@ def _current_endpoint(options: argparse.Namespace) -> str:
 
 
 def _parts(options: argparse.Namespace, client: Client, prefix: str) -> Iterator[tuple[Part, Callable[[Path], object]]]:
-    """Each part, with the function that writes its file."""
+    """Each part, with the function that writes its file. A part gets its settings after that."""
     if client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).phase == Phase.LOADING:
         raise Refused("this cluster has only a part of its data: let its restore or mirror finish")
     keyspaces = client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces
@@ -96,10 +97,13 @@ def _parts(options: argparse.Namespace, client: Client, prefix: str) -> Iterator
         part = Part("keyspace", each.name, f"{prefix}{each.name}.db")
         with open_client(options, client.endpoints, each.name) as inner:
             yield part, partial(_download, inner)
+            # A lease that has ended since then is missing. So the restore omits its keys, as the cluster has done.
+            leases = inner.call("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest()).leases
+            part.leases = dict(wait_for(inner, Source(calls_of(inner)).ttls([lease.ID for lease in leases])))
         described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=each.name))
         if described.keyspace.id != each.id:
             raise Refused(f"the keyspace {each.name} was deleted and created again meanwhile: try again")
-        part.groups, part.splits = each.data_groups, _splits(described.ranges)
+        part.groups, part.replicas, part.splits = each.data_groups, each.replicas, _splits(described.ranges)
     for each in buckets:
         write = partial(save_bucket, client, each, on_keys=Progress("read", unit=in_keys).advance)
         yield Part("bucket", each.name, f"{prefix}{each.name}.jsonl"), write

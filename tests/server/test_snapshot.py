@@ -69,6 +69,16 @@ def test_a_backup_is_sent_with_the_number_of_remaining_bytes():
     assert listening.outcome is not None and listening.outcome.status == Status.OK
 
 
+def test_a_linearizable_backup_waits_for_a_read_index():
+    world = Backups()
+    world.call(SNAPSHOT, etcd.SnapshotRequest(), **{"ostraka-consistency": "linearizable"})
+    world.host.turn()
+    assert not world.sources
+    world.group.reads.pop()(None)
+    world.host.turn()
+    assert world.sources
+
+
 def test_a_backup_names_the_keyspaces_that_it_lacks():
     world = Backups()
     names = [SimpleNamespace(name=name) for name in ("orders", "stock")]

@@ -47,26 +47,26 @@ async def save_backup(calls: Calls, path: str | os.PathLike[str]) -> int:
 
 
 async def download_backup(
-    calls: Calls, file: BinaryIO, on_data: OnData = lambda size, remaining: None
+    calls: Calls, file: BinaryIO, on_data: OnData = lambda size, remaining: None, metadata: Metadata = ()
 ) -> Mapping[str, str]:
     """Write a backup to an empty file, and return the server's metadata after it. Raises OstrakaError, OSError."""
     tokens = Tokens(calls, SNAPSHOT)
     while True:
         deadline = calls.loop.time() + calls.timeout
-        token = await tokens.next(deadline)
+        sent = (*await tokens.next(deadline), *metadata)
         try:
-            return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), token, on_data)
+            return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), sent, on_data)
         except Refused as error:
             if not tokens.renew(error):  # A token is refused before any data is sent.
                 raise explain(error, calls.login, SNAPSHOT, None) from None
 
 
 async def _download(
-    calls: Calls, file: BinaryIO, endpoint: Endpoint, token: Metadata, on_data: OnData
+    calls: Calls, file: BinaryIO, endpoint: Endpoint, metadata: Metadata, on_data: OnData
 ) -> Mapping[str, str]:
     assert endpoint.channel is not None, "`next` returns connected endpoints"
     receiver = _Receiver(file, calls.loop.create_future(), on_data)
-    call = endpoint.channel.stream(SNAPSHOT, receiver, token)
+    call = endpoint.channel.stream(SNAPSHOT, receiver, metadata)
     call.send(etcd.SnapshotRequest().SerializeToString())
     call.half_close()
     try:

@@ -91,6 +91,10 @@ class Restore:
         self._confirm()
         return self._client.call(path, request)
 
+    def _nodes(self) -> list[Any]:
+        listed = self._call("/ostraka.v1.Nodes/List", etcd.NodeListRequest())
+        return [each for each in listed.nodes if each.state != "draining"]
+
     def _take_over(self) -> None:
         report("continuing an earlier restore")
         time.sleep(TAKEOVER_PAUSE)
@@ -127,7 +131,7 @@ class Restore:
             progress.advance(len(pairs))
 
     def _load_keyspace(self, part: Part, path: Path, progress: Progress) -> None:
-        nodes = self._call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes
+        nodes = self._nodes()
         groups = _fitted(part, "groups", part.groups, room_for_groups(part, self._backup.manifest.parts, len(nodes)))
         request = etcd.KeyspaceCreateRequest(
             name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits
@@ -154,7 +158,8 @@ class Restore:
     def _load_bucket(self, part: Part, path: Path, progress: Progress) -> None:
         settings, pairs = bucket_file.read(path)
         members = self._call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest(linearizable=True)).members
-        settings.replicas = _fitted(part, "replicas", settings.replicas, sum(not each.isLearner for each in members))
+        machines = {each.machine for each in self._nodes()} - {each.ID for each in members if each.isLearner}
+        settings.replicas = _fitted(part, "replicas", settings.replicas, len(machines))
         for quorum in ("read", "write", "durable_write"):  # Quorums that have overlapped still do.
             setattr(settings, quorum, min(getattr(settings, quorum), settings.replicas))
         create_bucket(self._client, part.name, settings)

@@ -28,9 +28,11 @@ from ostraka.database.mirror.actions import Phase
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
 from ostraka.mirror.clusters import Source
+from ostraka.model.consistency import CONSISTENCY, Consistency
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
 
+_LINEARIZABLE: Final = ((CONSISTENCY, Consistency.LINEARIZABLE.value),)  # Otherwise a snapshot may lag behind.
 _TAKEN: Final = f"this location has a backup already, with its {MANIFEST}: give a new one"
 
 
@@ -39,7 +41,7 @@ def save_cluster(options: argparse.Namespace, location: Location) -> Manifest:
     prefix, began = f"ostraka-{secrets.token_hex(8)}-", datetime.now(UTC)
     _require_free(location)
     try:
-        with open_client(options, [_current_endpoint(options)]) as client:
+        with open_client(options, [_usable_endpoint(options)]) as client:
             parts = [_save_part(location, *each) for each in _parts(options, client, prefix)]
         _require_free(location)
     except BaseException as error:
@@ -70,8 +72,8 @@ def _delete_parts(location: Location, is_unused: Callable[[str], bool]) -> None:
                 location.delete(name)
 
 
-def _current_endpoint(options: argparse.Namespace) -> str:
-    """An endpoint that has applied all acknowledged writes. A snapshot alone does not wait for them."""
+def _usable_endpoint(options: argparse.Namespace) -> str:
+    """The first endpoint that runs this version, and reaches a majority."""
     failures = []
     for endpoint in options.endpoints:
         with open_client(options, [endpoint]) as client:
@@ -117,7 +119,7 @@ def _splits(ranges: Any) -> list[bytes]:
 
 def _download(client: Client, path: Path) -> None:
     with WholeFile(path) as new:
-        wait_for(client, download_backup(calls_of(client), new.file, Progress("received").advance))
+        wait_for(client, download_backup(calls_of(client), new.file, Progress("received").advance, _LINEARIZABLE))
         new.finish()
 
 

@@ -14,11 +14,12 @@ from ostraka.api import etcd
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
 from ostraka.backup.bbolt import size_of
 from ostraka.errors import StorageError
+from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration
 from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import Result, Steps, Wait
+from ostraka.server.rpc.steps import ReadIndex, Result, Steps, Wait
 from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
@@ -86,6 +87,8 @@ class Snapshots:
             else:
                 arguments = "", "0", str(snapshot.timestamp)
                 begin = partial(KeyspaceBackup, keyspace, snapshot.timestamp, "export_keyspace", arguments)
+        elif rpc.call.head.metadata.get(CONSISTENCY) == Consistency.LINEARIZABLE:
+            yield ReadIndex()
         if rpc.call.over:
             return CANCELLED
         if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:

@@ -25,7 +25,7 @@ from ostraka.client import Client
 from ostraka.client.backup import download_backup
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.database.mirror.actions import Phase
-from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
 from ostraka.mirror.clusters import Source
 from ostraka.model.consistency import CONSISTENCY, Consistency
@@ -100,8 +100,9 @@ def _parts(options: argparse.Namespace, client: Client, prefix: str) -> Iterator
         with open_client(options, client.endpoints, each.name) as inner:
             yield part, partial(_download, inner)
             # A lease that has ended since then is missing. So the restore omits its keys, as the cluster has done.
-            leases = inner.call("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest()).leases
-            part.leases = dict(wait_for(inner, Source(calls_of(inner)).ttls([lease.ID for lease in leases])))
+            with suppress(NotSupported):  # It has no leases until all members are upgraded.
+                leases = inner.call("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest()).leases
+                part.leases = dict(wait_for(inner, Source(calls_of(inner)).ttls([lease.ID for lease in leases])))
         described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=each.name))
         if described.keyspace.id != each.id:
             raise Refused(f"the keyspace {each.name} was deleted and created again meanwhile: try again")

@@ -89,6 +89,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
         await client.call("/etcdserverpb.Auth/UserDelete", etcd.AuthUserDeleteRequest(name="ada"))
         await client.put("secret", "secret")
         await client.compact(2)
+        run.server.host.metrics.snapshots_installed += 1
         for action in ("ACTIVATE", "DEACTIVATE"):
             await client.call("/etcdserverpb.Maintenance/Alarm", etcd.AlarmRequest(action=action, alarm="CORRUPT"))
             run.server._monitor.check()
@@ -101,6 +102,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
         "the user 'ada' was added",
         "the user 'ada' was deleted",
         "the history before revision 2 is compacted",
+        "n1 has installed a snapshot to catch up",
         "the alarm CORRUPT is active",
         "the alarm CORRUPT has ended",
     ):

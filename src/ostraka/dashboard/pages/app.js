@@ -15,6 +15,7 @@ let drawnRevision = newest();
 let drawing = 0;
 let isLost = false; // True while the member of this page does not answer.
 let idleAt = 0; // The time from which changed data is drawn again: this takes at most a hundredth of the time.
+const POSTPONEMENT = 200; // Milliseconds.
 const RETRY_DELAY = 2000; // Milliseconds.
 const MAX_IDLE = 30_000; // Milliseconds.
 const MAX_SILENCE = 10_000; // Milliseconds without an event, after which the member counts as lost.
@@ -59,9 +60,13 @@ async function draw(again = false) {
   else if (!again && location.hash) view.focus({ preventScroll: true });
 }
 
+let postponed; // The timer that waits for the end of a drawing.
 function showMonitored() {
   if (overview) showProblems(overview, isLost);
-  if (MONITORED.includes(route().name)) draw(true);
+  clearTimeout(postponed);
+  if (!MONITORED.includes(route().name)) return;
+  if (idleAt === Infinity) postponed = setTimeout(showMonitored, POSTPONEMENT); // Otherwise a slow view would never appear.
+  else draw(true);
 }
 
 function askIfNeeded(error) {

@@ -57,12 +57,12 @@ async function queues(chosen) {
     heading("Queues"),
     table([
       ["Queue", (each) => shown(each.name)],
-      ["Oldest item", (each) => each.oldest > 0 && new Date(1000 * each.oldest).toLocaleString()],
+      ["Oldest item", (each) => each.oldest > 0 && `waits since ${day(each.oldest)}, ${clock(each.oldest)}`],
       ["Ready", items("ready"), true],
       ["Delayed", items("delayed"), true],
       ["Taken", items("taken"), true],
       ["Failed", items("failed"), true],
-    ], await Promise.all(names.map(queueState)), "No queue with items or workers was found.", "cards pairs"),
+    ], await Promise.all(names.map(queueState)), "No queue with items or workers was found.", "cards"),
     !isComplete && element("p", { class: "faint" }, "There are too many keys to search them all, so queues may be missing."),
     !isComplete && nameField("Open a queue", (text) => ["queues", encode(text)]),
   ];

@@ -42,7 +42,7 @@ function zoneArc(zone, number, radius, from, to) {
 function picture(now) {
   const nodes = [...now.members].sort((a, b) => a.zone.localeCompare(b.zone));
   const isLabelled = nodes.length <= MAX_LABELLED;
-  const radius = nodes.length < 2 ? 0 : isLabelled ? Math.max(105, 15 * nodes.length) : 150;
+  const radius = nodes.length < 2 ? 0 : isLabelled ? Math.max(106, 15 * nodes.length) : 150;
   const places = nodes.map((_, place) => onCircle(radius, place / nodes.length));
   const states = nodes.map((each) => stateOf(each, now));
   const links = nodes.flatMap((one, a) => nodes.slice(0, a).map((other, b) => {

@@ -107,6 +107,9 @@ soak: install
 	$(BIN)/python -m tests.soak --minutes 15 --consensus pbft --nodes 4
 	$(BIN)/python -m tests.soak.upgrade
 	$(BIN)/python -m tests.soak.table
+	$(BIN)/python -m tests.soak.zones
+	$(BIN)/python -m tests.soak.zones --consensus multipaxos
+	$(BIN)/ostraka demo --nodes 9 > /dev/null
 	$(MAKE) compiled
 	$(COMPILED)/bin/python -m tests.soak.requests --minutes 30
 	$(BIN)/python -m tests.soak.patroni

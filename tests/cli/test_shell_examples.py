@@ -28,6 +28,7 @@ ELSEWHERE = {
     "docs/backup.md": r"",  # tests/backup/test_manual.py
     "docs/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/cli.md": r"",  # tests/cli/test_auth.py
+    "docs/data-nodes.md": r"",  # tests/server/test_data_nodes.py, tests/process/test_data_nodes.py
     "docs/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
     "docs/gateway.md": r"",  # tests/server/test_gateway.py
     "docs/keyspaces.md": r"",  # tests/process/test_keyspaces.py

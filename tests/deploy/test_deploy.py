@@ -57,9 +57,9 @@ def rendered(*settings: str) -> list[Any]:
     return list(yaml.safe_load_all(subprocess.run(command, capture_output=True, text=True, check=True).stdout))
 
 
-def pods(*settings: str) -> list[Container]:
-    """The containers of the chart's StatefulSet."""
-    [found] = [each for each in rendered(*settings) if each["kind"] == "StatefulSet"]
+def pods(*settings: str, of: str = "db") -> list[Container]:
+    """The containers of one of the chart's StatefulSets."""
+    [found] = [each for each in rendered(*settings) if each["kind"] == "StatefulSet" and each["metadata"]["name"] == of]
     [container] = found["spec"]["template"]["spec"]["containers"]
     names = [f"{found['metadata']['name']}-{number}" for number in range(found["spec"]["replicas"])]
     domain = f"{found['spec']['serviceName']}.data.svc"
@@ -211,6 +211,20 @@ def test_a_procedure_of_the_manual_works(title: str, count: int, scheme: str, tm
                     ),
                     "all members have their URLs",
                 )
+
+
+def test_data_nodes_join_by_one_number(tmp_path: Path) -> None:
+    settings = "--set", "replicaCount=1,dataNodes=1,settings.corrupt-check-time=1h"
+    [member], [node] = pods(*settings), pods(*settings, of="db-data")
+    services = {each["metadata"]["name"] for each in rendered(*settings) if each["kind"] == "Service"}
+    assert services == {"db", "db-members", "db-data", "db-data-nodes"}
+    with Machines(tmp_path) as machines:
+        machines.addresses["db.data.svc"] = machines.address(member.host)
+        machines.start(node)
+        machines.start(member)
+        machines.await_ready(member, node)
+        with Client([machines.endpoint(node)], timeout=60) as client:
+            assert [each.name for each in client.members()] == ["db-0"]
 
 
 def test_the_chart_is_valid() -> None:

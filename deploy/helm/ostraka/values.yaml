@@ -7,6 +7,13 @@ imagePullSecrets: []
 # Number of members: 1, 3 or 5. To change it later, see docs/deploying.md.
 replicaCount: 3
 
+# Number of data nodes, for sharded keyspaces and buckets. To lower it, see docs/deploying.md.
+dataNodes: 0
+# With users: a secret whose key `user` has NAME:PASSWORD of a user with the role root. New data nodes need it.
+joinSecret: ""
+# With data nodes: the field of a pod that names its zone.
+zoneField: metadata.labels['topology.kubernetes.io/zone']
+
 # "auto": a pod with an empty volume finds out whether to found the cluster or to join it. It founds one only if all
 # pods run, and have no data. With "new", a majority is enough.
 initialClusterState: auto

@@ -1,9 +1,10 @@
+{{- /* With `.data`, the names are those of the data nodes. */}}
 {{- define "ostraka.name" -}}
-{{ .Release.Name | trunc 50 | trimSuffix "-" }}
+{{ .Release.Name | trunc (empty .data | ternary 50 45) | trimSuffix "-" }}{{ if .data }}-data{{ end }}
 {{- end }}
 
 {{- define "ostraka.labels" -}}
-app.kubernetes.io/name: ostraka
+app.kubernetes.io/name: ostraka{{ if .data }}-data{{ end }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
@@ -15,9 +16,23 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ empty .Values.tls.peerSecret | ternary "http" "https" }}
 {{- end }}
 
-{{- /* The domain of the members: a member's host is its pod's name and this. */}}
+{{- define "ostraka.hosts" -}}
+{{ include "ostraka.name" . }}-{{ empty .data | ternary "members" "nodes" }}
+{{- end }}
+
+{{- /* Renders a template for the members, and again for the data nodes. Its argument: (list NAME $). */}}
+{{- define "ostraka.forAllNodes" -}}
+{{- $root := last . }}
+{{- include (first .) $root }}
+{{- if int $root.Values.dataNodes }}
+---
+{{ include (first .) (dict "data" true "members" $root "Values" $root.Values "Release" $root.Release "Chart" $root.Chart) }}
+{{- end }}
+{{- end }}
+
+{{- /* The domain of the nodes: a node's host is its pod's name and this. */}}
 {{- define "ostraka.domain" -}}
-{{ include "ostraka.name" . }}-members.{{ .Release.Namespace }}.svc
+{{ include "ostraka.hosts" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{- define "ostraka.initialCluster" -}}

@@ -1,4 +1,4 @@
-# Maintenance of the nodes stops one member at a time.
+# Maintenance of the nodes stops one member or data node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -9,4 +9,8 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "ostraka.labels" . | nindent 6 }}
+      app.kubernetes.io/instance: {{ .Release.Name }}
+    matchExpressions:
+      - key: app.kubernetes.io/name
+        operator: In
+        values: [ostraka, ostraka-data]

@@ -1,3 +1,4 @@
+{{- define "ostraka.services" -}}
 # For clients.
 apiVersion: v1
 kind: Service
@@ -13,11 +14,11 @@ spec:
   selector:
     {{- include "ostraka.labels" . | nindent 4 }}
 ---
-# Gives each member a host name. The members must find each other before they are ready.
+# Gives each node a host name. The nodes must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "ostraka.name" . }}-members
+  name: {{ include "ostraka.hosts" . }}
   labels:
     {{- include "ostraka.labels" . | nindent 4 }}
 spec:
@@ -35,3 +36,5 @@ spec:
       targetPort: metrics
   selector:
     {{- include "ostraka.labels" . | nindent 4 }}
+{{- end }}
+{{- include "ostraka.forAllNodes" (list "ostraka.services" .) }}

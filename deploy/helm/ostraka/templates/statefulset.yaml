@@ -1,3 +1,4 @@
+{{- define "ostraka.statefulset" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -5,8 +6,8 @@ metadata:
   labels:
     {{- include "ostraka.labels" . | nindent 4 }}
 spec:
-  serviceName: {{ include "ostraka.name" . }}-members
-  replicas: {{ .Values.replicaCount }}
+  serviceName: {{ include "ostraka.hosts" . }}
+  replicas: {{ empty .data | ternary .Values.replicaCount .Values.dataNodes }}
   podManagementPolicy: Parallel  # The members of a new cluster wait for each other.
   selector:
     matchLabels:
@@ -61,9 +62,18 @@ spec:
             - --listen-peer-urls={{ include "ostraka.peerScheme" . }}://0.0.0.0:2380
             - --initial-advertise-peer-urls={{ include "ostraka.peerScheme" . }}://$(POD_NAME).{{ include "ostraka.domain" . }}:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
+            {{- if .data }}
+            - --join={{ include "ostraka.clientScheme" . }}://{{ include "ostraka.name" .members }}.{{ .Release.Namespace }}.svc:2379
+            {{- if .Values.tls.clientSecret }}
+            - --join-cacert=/tls/client/ca.crt
+            - --join-cert=/tls/client/tls.crt
+            - --join-key=/tls/client/tls.key
+            {{- end }}
+            {{- else }}
             - --initial-cluster={{ include "ostraka.initialCluster" . }}
             - --initial-cluster-state={{ .Values.initialClusterState }}
             - --initial-cluster-token={{ .Release.Namespace }}/{{ .Release.Name }}
+            {{- end }}
             {{- if .Values.tls.clientSecret }}
             - --cert-file=/tls/client/tls.crt
             - --key-file=/tls/client/tls.key
@@ -84,6 +94,19 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- if and (int .Values.dataNodes) .Values.zoneField }}
+            - name: OSTRAKA_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: {{ .Values.zoneField }}
+            {{- end }}
+            {{- if and .data .Values.joinSecret }}
+            - name: OSTRAKA_JOIN_USER
+              valueFrom:
+                secretKeyRef:
+                  name: {{ .Values.joinSecret }}
+                  key: user
+            {{- end }}
             {{- if .Values.tls.clientSecret }}
             # For `kubectl exec … -- ostraka`.
             - name: OSTRAKA_ENDPOINTS
@@ -117,7 +140,7 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet:
-              path: /readyz
+              path: /readyz{{ if .data }}?exclude=linearizable_read{{ end }}
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 5
@@ -165,3 +188,5 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+{{- end }}
+{{- include "ostraka.forAllNodes" (list "ostraka.statefulset" .) }}

@@ -20,6 +20,7 @@ from typing import Final
 
 from rich.console import Console
 
+from ostraka.cli.demo import growth
 from ostraka.cli.demo.dashboard import DemoDashboard
 from ostraka.cli.demo.failover import FailoverDemo
 from ostraka.consensus.engines import ENGINES
@@ -29,6 +30,7 @@ from ostraka.harness.proxies import Proxied
 from ostraka.harness.recorded_member import RECORDED
 
 MAX_NODES: Final = 9
+MAX_MEMBERS: Final = 7  # A larger demo has three members, and data nodes.
 SIGNAL_CHECK_INTERVAL: Final = 0.05  # Seconds.
 
 
@@ -74,8 +76,13 @@ def main(arguments: Sequence[str]) -> int:
     try:
         with Interruption() as interruption, _directory(options.data_dir) as directory:
             command = SERVE if options.record is None and not live else RECORDED
-            cluster = Proxied(directory, options.nodes, options.consensus, (), command, interruption.sleep)
-            code = _demonstrate(cluster, console, live, options.record)
+            if _grows(options, directory):
+                zones, sleep = growth.ZONES, interruption.sleep
+                cluster = Proxied(directory, len(zones), options.consensus, growth.FLAGS, command, sleep, zones)
+                code = _demonstrate(growth.GrowthDemo(cluster, console, options.record, options.nodes), live)
+            else:
+                cluster = Proxied(directory, options.nodes, options.consensus, (), command, interruption.sleep)
+                code = _demonstrate(FailoverDemo(cluster, console, options.record), live)
         kept = f" The data are in {options.data_dir}." if options.data_dir else " Nothing is left behind."
         console.print(f"Stopped.{kept}", markup=False, soft_wrap=True)
         return code
@@ -88,13 +95,23 @@ def main(arguments: Sequence[str]) -> int:
         return 1
 
 
+def _grows(options: argparse.Namespace, directory: Path) -> bool:
+    """True if the demo has data nodes. PBFT has none, and a directory keeps its number of members."""
+    has_all_members = (directory / f"n{options.nodes}").exists()
+    return options.nodes > MAX_MEMBERS and not ENGINES[options.consensus].signs and not has_all_members
+
+
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="ostraka demo",
         description="Run a local cluster under load, kill its leader, and check that no write is lost.",
     )
     parser.add_argument(
-        "--nodes", type=_count, default=0, metavar="N", help="number of members, from 1 to 9; default: 3, or 4 for pbft"
+        "--nodes",
+        type=_count,
+        default=0,
+        metavar="N",
+        help="number of nodes, from 1 to 9; default: 3, or 4 for pbft. With 8 or 9, three members grow by data nodes",
     )
     parser.add_argument("--consensus", choices=ENGINES, default="raft", help="consensus protocol; default: raft")
     parser.add_argument(
@@ -130,11 +147,10 @@ def _directory(wanted: Path | None) -> Iterator[Path]:
         shutil.rmtree(directory)
 
 
-def _demonstrate(cluster: Proxied, console: Console, live: bool, record: str | None) -> int:
+def _demonstrate(demo: FailoverDemo, live: bool) -> int:
     """Start the cluster, run the demo, and stop the cluster. Returns the exit code."""
-    demo = FailoverDemo(cluster, console, record)
     try:
-        with cluster, demo, DemoDashboard(demo.faults) if live else contextlib.nullcontext() as dashboard:
+        with demo.cluster, demo, DemoDashboard(demo.faults) if live else contextlib.nullcontext() as dashboard:
             demo.start()
             if dashboard is not None:
                 demo.say(f"Open the dashboard, where you can inject faults: {dashboard.url}")

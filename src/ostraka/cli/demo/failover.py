@@ -72,7 +72,7 @@ class FailoverDemo:
             self._recording.close()  # Before the nodes are killed.
             self.load.stopping.set()
             self.observers.stopping.set()
-            for node in self.cluster.nodes:
+            for node in self.cluster.all_nodes:
                 node.kill()  # So that no caller waits for a reply. This loses no acknowledged data.
             self.load.stop(STOP_TIMEOUT)
             self.observers.stop()
@@ -118,7 +118,7 @@ class FailoverDemo:
         self._restart(leader, max([sample.commit, *self._commits()]))
         self.cluster.sleep(STEP_PAUSE / 2)
         self.print_table()
-        self._verify(self.cluster.nodes)
+        self._verify(self.cluster.nodes, self.load)
         self.say(f"{self.load.summary()}.")
         self.completed = True
 
@@ -141,7 +141,7 @@ class FailoverDemo:
         self._wait_until(lambda: self.load.acknowledged > goal, ELECTION_TIMEOUT, "the new leader accepts no writes")
         self.cluster.sleep(STEP_PAUSE / 2)
         self.say(f"Writes were interrupted for {self.load.longest_gap():.1f} s. They continue without {leader.name}.")
-        self._verify(others)
+        self._verify(others, self.load)
 
     def _commits(self) -> list[int]:
         """The commit index of each node that answers."""
@@ -163,18 +163,18 @@ class FailoverDemo:
         took = time.monotonic() - started
         self.say(f"{node.name} has caught up after {took:.1f} s: it has applied all missed entries, up to {goal}.")
 
-    def _verify(self, nodes: Sequence[MemberProcess]) -> None:
+    def _verify(self, nodes: Sequence[MemberProcess], load: Load) -> None:
         """Read all keys from each of these nodes, and compare them with the acknowledged writes. Raises DemoFailed."""
         compared = 0
-        wrong = list(self.load.errors)
+        wrong = list(load.errors)
         for node in nodes:
-            compared, found = self._in_background(partial(self.load.verify, node.endpoint))
+            compared, found = self._in_background(partial(load.verify, node.endpoint))
             wrong += found
         if wrong:
             raise DemoFailed(
                 f"{len(wrong)} keys have a wrong value:\n" + "\n".join(f"    {each}" for each in wrong[:10])
             )
-        count, names = self.load.acknowledged, _joined([node.name for node in nodes])
+        count, names = load.acknowledged, _joined([node.name for node in nodes])
         self.say(f"Read {compared:,} keys back from {names}: none of {count:,} acknowledged writes is lost or doubled.")
 
     def continue_until_interrupted(self) -> None:
@@ -192,7 +192,7 @@ class FailoverDemo:
             self.cluster.sleep(CHECK_INTERVAL)
             if fault := self.faults.run():
                 self.say(fault)
-            for node in self.cluster.nodes:
+            for node in self.cluster.all_nodes:
                 if node.pid is None and node.name not in self.faults.killed:
                     self._restart_later(node)
 
@@ -263,6 +263,8 @@ class FailoverDemo:
             table.add_column(name, justify="right")
         for node in self.cluster.nodes:
             table.add_row(*_row(node, self.observers.sample(node)))
+        for node in self.cluster.data_nodes:
+            table.add_row(node.name, "data node" if node.pid else Text("dead", "red"), *[""] * 4, str(node.pid or ""))
         return Group(table, Text(f"{self.load.summary()}.")) if self.live else table
 
 

@@ -72,7 +72,7 @@ class Caller(threading.Thread):
         self.acknowledged = self.failed = self.unknown = self.read = self.failed_reads = 0
 
     def run(self) -> None:
-        with Client(self.endpoints, timeout=REQUEST_TIMEOUT) as client:
+        with Client(self.endpoints, timeout=REQUEST_TIMEOUT, keyspace=self.load.keyspace) as client:
             self.load.on_client(client, self.name)
             sequence = 0
             while not self.load.stopping.wait(self.load.pause):
@@ -119,7 +119,8 @@ class Caller(threading.Thread):
 class Load:
     """Several concurrent callers, and the results of their requests."""
 
-    def __init__(self, endpoints: Sequence[str], callers: int) -> None:
+    def __init__(self, endpoints: Sequence[str], callers: int, keyspace: str = "") -> None:
+        self.keyspace: Final = keyspace
         self.stopping: Final = threading.Event()
         self.prefix: Final = b"demo/%d/" % time.time_ns()  # Unique, so that no earlier load has written these keys.
         self.on_client: Callable[[Client, str], None] = lambda client, name: None
@@ -182,7 +183,7 @@ class Load:
             for key, expected in list(caller.expected.items())
             if expected.acknowledged.puts
         }
-        with Client([endpoint], timeout=3 * REQUEST_TIMEOUT) as client:
+        with Client([endpoint], timeout=3 * REQUEST_TIMEOUT, keyspace=self.keyspace) as client:
             found = {pair.key: pair for pair in client.get_prefix(self.prefix).kvs}
         errors = []
         for caller in self.callers:

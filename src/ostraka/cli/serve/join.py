@@ -24,7 +24,7 @@ from ostraka.server.services.cluster.joining import JOIN
 from ostraka.transport.urls import endpoint, listen_url
 
 PEER_PORT: Final = 2380
-_ONLY_FOR_MEMBERS: Final = ("initial-cluster", "initial-cluster-state", "backup-dir")
+_ONLY_FOR_MEMBERS: Final = ("initial-cluster", "initial-cluster-state")
 _ADVERTISED: Final = "initial-advertise-peer-urls"
 
 log = logging.getLogger("ostraka.server")

@@ -235,8 +235,6 @@ def _check_nodes(config: ServerConfig) -> None:
         raise ConfigurationError(
             f"--processes is {config.processes}: give the number of cores, at most {MAX_PROCESSES}"
         )
-    if config.join and config.corruption_checks != CorruptionChecks():
-        raise ConfigurationError("--join: only members compare their states: leave out the checks for corruption")
 
 
 def _check_quorum(config: ServerConfig) -> None:

@@ -1,4 +1,4 @@
-"""Nine processes in three zones run bank and list-append under `kill -9` and partitions. Then one zone is lost for good.
+"""Nine processes in three zones run bank and list-append under `kill -9` and partitions. Then one zone is lost.
 
     python -m tests.soak.zones [--seconds 300] [--consensus multipaxos] [--seed N]
 
@@ -93,7 +93,7 @@ class Workloads:
             self.audit(client, None)
             self.run(client, [("r", name, None) for name in range(self.appends // APPENDS_PER_LIST + GROUPS)])
         verdict = check_list_append(operations(self.history))
-        assert not verdict.broken and Level.STRICT_SERIALIZABLE not in verdict.unknown, verdict
+        assert verdict.holds(Level.STRICT_SERIALIZABLE), verdict
 
 
 def await_placement(client, zones):

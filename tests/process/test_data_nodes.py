@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from ostraka.client import Client
-from ostraka.harness.cluster import Cluster, free_ports
+from ostraka.harness.cluster import SERVE, Cluster, free_ports
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 
@@ -46,6 +47,13 @@ def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
 
         first = second_process()
         until(is_forwarded, "the second process gets a client")
+        other = subprocess.run(
+            [*SERVE, *cluster.node_flags(node), *flags, f"--data-dir={tmp_path / 'other'}"],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert "--listen-client-urls: can't listen" in other.stderr
         node.kill()
         until(lambda: has_ended(first), "it ends with the first one")
         cluster.launch(node, ["--processes=1"])

@@ -17,10 +17,11 @@ ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 BACKLOG: Final = 1024  # Connections that may wait until they are accepted.
 
 
-def bind(host: str, port: int) -> socket.socket:
+def bind(host: str, port: int, shared: bool = False, listens: bool = True) -> socket.socket:
     """A socket that listens on this host and port, or on a URL `unix://path` as the host. Raises OSError.
 
-    If a name has several addresses, the first one is taken, IPv4 before IPv6.
+    If a name has several addresses, the first one is taken, IPv4 before IPv6. `shared`: other processes may use the
+    port, too, and Linux spreads the connections over those that listen. `listens`: False if the caller begins later.
     """
     if host.startswith(UNIX):
         return _bind_path(host.removeprefix(UNIX))
@@ -30,9 +31,11 @@ def bind(host: str, port: int) -> socket.socket:
     family, _, _, _, address = min(found, key=_family_rank)
     sock = socket.socket(family)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if shared:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     if family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    return _listen(sock, address)
+    return _listen(sock, address, listens)
 
 
 def _family_rank(found: tuple[Any, ...]) -> bool:
@@ -47,11 +50,12 @@ def _bind_path(path: str) -> socket.socket:
     return _listen(socket.socket(socket.AF_UNIX), path)
 
 
-def _listen(sock: socket.socket, address: Any) -> socket.socket:
+def _listen(sock: socket.socket, address: Any, listens: bool = True) -> socket.socket:
     """Let the socket listen at this address, or close it. Raises OSError."""
     try:
         sock.bind(address)
-        sock.listen(BACKLOG)
+        if listens:
+            sock.listen(BACKLOG)
     except OSError:
         sock.close()
         raise

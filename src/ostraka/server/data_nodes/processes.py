@@ -13,7 +13,6 @@ import asyncio
 import logging
 import pickle
 import sys
-from collections.abc import Mapping
 from contextlib import suppress
 from subprocess import PIPE, Popen
 from typing import Final
@@ -40,8 +39,8 @@ PORT_OFFSET: Final = 10  # By default, the second process has this much higher a
 log = logging.getLogger("ostraka.server")
 
 
-def process_config(first: ServerConfig, number: int, sockets: Mapping[str, int]) -> ServerConfig:
-    """The configuration of a further process. `sockets`: the shared ones, by URL. Raises ConfigurationError."""
+def process_config(first: ServerConfig, number: int) -> ServerConfig:
+    """The configuration of a further process. Raises ConfigurationError."""
 
     def moved(urls: tuple[str, ...]) -> tuple[str, ...]:
         own = endpoint(urls[0])[1]
@@ -51,7 +50,7 @@ def process_config(first: ServerConfig, number: int, sockets: Mapping[str, int])
         return tuple([f"{url.rpartition(':')[0]}:{port}" for url in urls if endpoint(url)[1] == own])
 
     def shared(urls: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple([url for url in urls if url in sockets])
+        return tuple([url for url in urls if endpoint(url)[1]])  # A Unix socket has only one listener.
 
     folder = f"process-{number}"
     return replace(
@@ -62,7 +61,6 @@ def process_config(first: ServerConfig, number: int, sockets: Mapping[str, int])
         wal_dir=first.wal_dir and first.wal_dir / folder,
         listen_peer_urls=moved(first.listen_peer_urls),
         initial_advertise_peer_urls=moved(first.initial_advertise_peer_urls),
-        shared_sockets=sockets,
         listen_client_urls=shared(first.listen_client_urls),
         listen_client_http_urls=shared(first.listen_client_http_urls),
         listen_keyspace_urls={name: shared(urls) for name, urls in first.listen_keyspace_urls.items()},
@@ -75,7 +73,7 @@ def process_config(first: ServerConfig, number: int, sockets: Mapping[str, int])
 class Processes:
     """Starts, restarts and stops the further processes of a server."""
 
-    def __init__(self, member: Member, config: ServerConfig, sockets: Mapping[str, int], dashboard: object) -> None:
+    def __init__(self, member: Member, config: ServerConfig, dashboard: object) -> None:
         """`dashboard`: the server's `MakeDashboard`. Raises ConfigurationError."""
         self._member: Final = member
         self._dashboard: Final = dashboard
@@ -86,7 +84,7 @@ class Processes:
             if (folder / REMOVED_FILE).exists():
                 log.warning("%s.%d was removed from the cluster: delete %s", config.name, number, folder)
             elif is_wanted or folder.exists():  # Its groups could lose their majority if it were left out.
-                self._configs.append(each := process_config(config, number, sockets))
+                self._configs.append(each := process_config(config, number))
                 require_free_ports("--process-peer-port", each.listen_peer_urls)
                 if not is_wanted:
                     log.warning("%s exceeds --processes, and runs until `ostraka node remove` ends it", each.name)
@@ -141,7 +139,7 @@ class Processes:
     async def _run(self, config: ServerConfig, joined: JoinInfo | None) -> int:
         """Run a process until it ends. Returns its exit code."""
         command = sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name
-        with Popen(command, bufsize=0, stdin=PIPE, pass_fds={*config.shared_sockets.values()}) as process:
+        with Popen(command, bufsize=0, stdin=PIPE) as process:
             assert process.stdin is not None, "it is a pipe"
             try:
                 process.stdin.write(pickle.dumps((config, joined, self._dashboard)))

@@ -95,7 +95,6 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     processes: int = 1  # See `data_nodes.processes`.
     process_peer_port: int = 0  # The peer port of the second process; 0: the default.
     process: int = 1  # The number of this process.
-    shared_sockets: Mapping[str, int] = msgspec.field(default_factory=dict)  # The first process's, by their URLs.
     consensus: str = "raft"  # One of `consensus.engines.ENGINES`.
     node_key: Path | None = None  # This member's private key, for consensus with signatures.
     cluster_keys: Path | None = None  # The public keys of all members.

@@ -59,7 +59,7 @@ from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.listener import Listener
-from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
+from ostraka.server.connections.sockets import ALL_ADDRESSES, BACKLOG, bind
 from ostraka.server.connections.wrong_scheme import Only
 from ostraka.server.data_nodes.joining import JOINING_FILE, describe
 from ostraka.server.monitoring.event_file import EventFile
@@ -181,7 +181,7 @@ class Server:
         self._scale = 1.0  # The factor for sizes on a small volume: see `disk_space`.
         self._addresses: Mapping[NodeId, str] = {}
         self._initial_members = Configuration(())
-        self._descriptors: dict[str, int] = {}  # The TCP sockets that further processes share, by their URLs.
+        self._has_processes = False  # True if several processes share the ports for clients.
         self._processes: Processes | None = None
         self._follower: CatalogFollower | None = None  # None on a member.
         self._directory: Directory
@@ -204,13 +204,13 @@ class Server:
         config, loop = self.config, self.loop
         key, keys = bootstrap.read_keys(config)
         disk = self._open_disks()  # First, because an embedded member has a socket in this directory.
+        self._has_processes = max(config.processes, config.process) > 1 or any(config.data_dir.glob("process-*"))
         self._client_sockets = self._listen("--listen-client-urls", config.listen_client_urls)
         if for_http := self._listen("--listen-client-http-urls", config.listen_client_http_urls):
             self._only = dict.fromkeys(self._client_sockets, Only.GRPC) | dict.fromkeys(for_http, Only.HTTP)
             self._client_sockets += for_http
         for keyspace, urls in config.listen_keyspace_urls.items():
             self._keyspace_sockets |= dict.fromkeys(self._listen("--listen-keyspace-urls", urls), keyspace)
-        shared = dict(self._descriptors)
         self._metrics_sockets = self._listen("--listen-metrics-urls", config.listen_metrics_urls)
         peers = self._listen("--listen-peer-urls", config.listen_peer_urls)
         for directory in config.directories:
@@ -238,10 +238,10 @@ class Server:
         self._open_groups(birth)
         self._connect_network(network)
         self._make_services(network)
-        if config.process == 1 and (config.processes > 1 or any(config.data_dir.glob("process-*"))):
+        if config.process == 1 and self._has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
 
-            self._processes = Processes(self.member, config, shared, self._make_dashboard)
+            self._processes = Processes(self.member, config, self._make_dashboard)
 
     def _open_groups(self, birth: Birth) -> None:
         config, consensus = self.config, ENGINES[self.config.consensus]
@@ -478,15 +478,15 @@ class Server:
             if address not in sockets:
                 sockets[address] = self._bind(flag, url)
             kind.add(sockets[address])
-            if port:
-                self._descriptors[url] = sockets[address].fileno()
         return list(sockets.values())
 
     def _bind(self, flag: str, url: str) -> socket.socket:
+        shared = self._has_processes and flag not in ("--listen-peer-urls", "--listen-metrics-urls")
+        is_first = self.config.process == 1
         try:
-            shared = self.config.shared_sockets.get(url)
-            sock = bind(*endpoint(url)) if shared is None else socket.socket(fileno=shared)
-            sock.setblocking(False)
+            if shared and is_first:
+                bind(*endpoint(url)).close()  # Otherwise this server could share the port of another one.
+            sock = bind(*endpoint(url), shared, listens=is_first or not shared)
         except OSError as error:
             in_use = error.errno == errno.EADDRINUSE
             reason = "address already in use by another process" if in_use else error.strerror or error
@@ -546,8 +546,8 @@ class Server:
         disk_space.DiskSpaceMonitor(self.member, self._free_bytes, reserves, self._scale).start()
         if self._follower is not None:
             NodeRegistration(self.host, self.group, self._node).start(self._serve_clients)
-        while self.config.process > 1 and not self.group.leader and not self.outcome.done():
-            await asyncio.sleep(VOTE_CHECK_INTERVAL)  # Meanwhile the other processes take all clients.
+        if self.config.process > 1:
+            await self._share_ports()
         await self.listener.start(
             self._client_sockets,
             self._metrics_sockets,
@@ -568,6 +568,13 @@ class Server:
         others = [] if self._processes is None else [self._processes.stop()]
         await asyncio.gather(*others, self.listener.stop() if reason else self._leave_in_order())
         return reason
+
+    async def _share_ports(self) -> None:
+        """Listen once this further process knows a leader. Until then, the other processes get all clients."""
+        while not self.group.leader and not self.outcome.done():
+            await asyncio.sleep(VOTE_CHECK_INTERVAL)
+        for sock in (*self._client_sockets, *self._keyspace_sockets):
+            sock.listen(BACKLOG)
 
     async def _leave_in_order(self) -> None:
         """Transfer the leadership of all groups, and then finish the open calls."""

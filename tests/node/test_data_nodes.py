@@ -12,8 +12,11 @@ from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Request
 from ostraka.node.catalog import publisher
+from ostraka.node.placement import placer
+from ostraka.storage.table.memory_store import MemoryStore
 
 from .small_cluster import Cluster
+from .test_rollback import copy_of, roll_back
 
 
 @pytest.fixture
@@ -92,3 +95,29 @@ def test_the_ring_follows_nodes_and_zones(cluster):
     cluster.until(lambda: ring() == {2: "", 3: "", 9: "west"})
     cluster.do(c.SetNodeState(7, c.NodeState.ACTIVE))
     cluster.until(lambda: ring() == {2: "", 3: "", 7: "east"})
+
+
+@pytest.mark.parametrize("loss", ["older copy", "log", "table"])
+def test_a_data_node_recovers_its_replicas(cluster, monkeypatch, loss):
+    monkeypatch.setattr(placer, "plan", lambda overview: [])
+    cluster.join(8)
+    cluster.join(9)
+    cluster.wait(2)
+    early = copy_of(cluster.nodes[7])
+    cluster.do(c.CreatePlacedKeyspace("orders", (), 3, ((8, 7, 9),)))
+    cluster.until(lambda: cluster.leader(2))
+    cluster.put(8, b"k", b"1")
+    cluster.wait(2)
+    files, store = early if loss == "older copy" else copy_of(cluster.nodes[7])
+    if loss == "log":
+        files = {name: bytes(len(data)) if name.startswith("wal-") else data for name, data in files.items()}
+    node = roll_back(cluster, 7, (files, MemoryStore(cluster.loop.call_soon) if loss == "table" else store))
+    cluster.wait(10)
+    assert loss == "table" or any("has recovered" in line for line in node.said)
+    assert not node.failures and not node.host.log.own.loss
+    for number in (1, 2, 3, 8):
+        cluster.kill(number)
+    assert not cluster.restart(7).default.log_damage
+    cluster.wait(5)
+    cluster.put(7, b"other", b"2")
+    assert cluster.get(7, b"k") == b"1", "no member is needed"

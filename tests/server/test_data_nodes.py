@@ -23,6 +23,9 @@ from ostraka.server.process import bootstrap
 from ostraka.server.process.server import Server
 from ostraka.server.rpc import commands
 from ostraka.server.services.cluster import joining
+from ostraka.transport import wire
+from ostraka.transport.join_query import open_for_client
+from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
 
 from .test_listener import TEST_TIMEOUT, in_loop
@@ -132,6 +135,17 @@ async def test_an_identity_is_never_used_twice(tmp_path):
         assert "let it join again" in await refusal(own)
         async with running([*own, f"--data-dir={tmp_path / 'blank'}"]) as new:
             assert new.member.id != node.member.id
+
+
+@in_loop
+async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
+    async with running(flags(tmp_path, "m")) as member:
+        config, joined = await prepare(flags(tmp_path, "d", f"--join={member.url}"))
+        for node, disk, reason in ((5, 5, "does not serve"), (joined.node.id, 5, "is registered for it")):
+            hello = wire.ClientHello(wire.MAGIC, 1, 1, joined.cluster, node, disk, "raft", wire.FOR_CLIENT, "", 99)
+            with pytest.raises(ConnectionRefusedError, match=reason):
+                url = member.config.listen_peer_urls[0]
+                await open_for_client(url, hello, Credentials(config.peer_tls), asyncio.Protocol())
 
 
 @in_loop

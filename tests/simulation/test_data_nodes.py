@@ -8,9 +8,12 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.database import commands as c
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
+from ostraka.node.catalog import publisher
 from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
-from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults import data_loss, faults, link_faults
+
+from .test_the_world_finds_bugs import rewrite
 
 FIRST_ID, SECOND_ID = DATA_NODE_IDS[:2]
 
@@ -18,7 +21,7 @@ FIRST_ID, SECOND_ID = DATA_NODE_IDS[:2]
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_data_nodes_follow_the_catalog_under_faults(engine):
     kinds = [faults.Duplicates, faults.Delays, link_faults.Replays, faults.CrashesInside, data_loss.RottenTables]
-    world = World(1, consensus=ENGINES[engine], workload="permissions", nodes=3, data_nodes=2, zones=3, faults=kinds)
+    world = World(1, consensus=ENGINES[engine], workload="permissions", clients=1, nodes=3, data_nodes=2, zones=3, faults=kinds)
     world.run()
     assert world.counts["a request of a data node"]
     assert [each.zone for each in world.members[FIRST_ID].group.query(c.ListNodes())] == ["z2", "z3", "z1", "z2", "z3"]
@@ -37,3 +40,17 @@ def test_links_are_made_on_demand_and_a_removed_node_stops():
     removal = Request(c.encode(c.SetNodeState(SECOND_ID, c.NodeState.REMOVED)))
     one.post(lambda: one.group.propose(removal, lambda reply, error: None))
     assert world.run_until(lambda: world.data_nodes.ids == [FIRST_ID] and SECOND_ID not in one.host.connected, SECOND)
+
+
+@pytest.mark.parametrize(
+    ("function", "right", "wrong", "verdict"),
+    [
+        ("_asked", "ask.token > self._proposed.get((node, ask.life), 0)", "True", "once too often"),
+        ("_send", "change[0] > ask.version", "change[0] > ask.version + 1", "a wrong catalog"),
+    ],
+)
+def test_a_faulty_publisher_is_found(monkeypatch, function, right, wrong, verdict):
+    rewrite(monkeypatch, publisher, f"CatalogPublisher.{function}", right, wrong)
+    with pytest.raises(SeedFailed, match=verdict):
+        for seed in range(5):
+            World(seed, workload="permissions", clients=1, nodes=1, data_nodes=1, faults=[faults.Duplicates]).run()

@@ -90,3 +90,4 @@ class NodeStatus(msgspec.Struct):
     is_member: bool = True
     votes: bool = True
     health: Health | None = None  # None: unknown.
+    process: int = 1  # Its number among the processes behind `url`.

@@ -269,7 +269,7 @@ def ask_for_health(access: Access, node: NodeStatus) -> Health | None:
         return None
     with contextlib.suppress(OstrakaError, OSError, http.client.HTTPException, ValueError):
         tls = access.tls() if parse_endpoint(node.url).tls else None
-        return read_health(node, fetch(node.url, "/metrics", access.timeout, tls))
+        return read_health(node, fetch(node.url, f"/metrics?process={node.process}", access.timeout, tls))
     return None
 
 

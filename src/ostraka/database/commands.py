@@ -107,6 +107,12 @@ class Node(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknow
     state: NodeState = NodeState.ACTIVE
     is_member: bool = False
 
+    @property
+    def process(self) -> int:
+        """Its number among the processes of its machine. The names of the further ones end with it."""
+        number = self.name.rpartition(".")[2]
+        return int(number) if self.machine != self.id and number.isdecimal() else 1
+
 
 class Permission(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """The permission to read or write the keys in a range, given as in `Range`. `kind`: a `PermissionKind`."""

@@ -19,8 +19,7 @@ async def metrics_of(member: Member, network: TcpNetwork, config: ServerConfig, 
         return None
     nodes = {each.id: each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED}
     machine = nodes[member.id].machine if member.id in nodes else 0
-    siblings = [each for each in nodes.values() if each.machine == machine]
-    numbered = {"1" if each.id == machine else each.name.rpartition(".")[2]: each.id for each in siblings}
+    numbered = {str(each.process): each.id for each in nodes.values() if each.machine == machine}
     if process not in numbered:
         raise OSError(f"there is no such process: give one of {', '.join(sorted(numbered))}")
     member.host.links.need(numbered[process])

@@ -38,6 +38,7 @@ def node_statuses(member: Member) -> list[NodeStatus]:
             is_member=node.is_member,
             votes=node.id in member.group.meta.members.voters,
             health=own_health(member) if node.id == member.id else member.records.of[node.id].health,
+            process=node.process,
         )
         for node in member.query(ListNodes()) or ()
         if node.state is not NodeState.REMOVED

@@ -71,6 +71,15 @@ def simulate(arguments: Sequence[str]) -> int:
         return INCOMPLETE
 
 
+def _add_sizes(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--nodes", type=_positive, default=0, metavar="N", help="number of members; default: chosen by the seed"
+    )
+    parser.add_argument("--data-nodes", type=_positive, default=0, metavar="N", help="number of data nodes")
+    parser.add_argument("--zones", type=_positive, default=0, metavar="N", help="number of zones of the nodes")
+    parser.add_argument("--clients", type=_positive, default=0, metavar="N", help="maximum number of clients")
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="ostraka simulate",
@@ -93,12 +102,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--workload", default=standard.workload, metavar="NAME", help=f"client requests; default: {standard.workload}"
     )
-    parser.add_argument(
-        "--nodes", type=_positive, default=0, metavar="N", help="number of members; default: chosen by the seed"
-    )
-    parser.add_argument("--data-nodes", type=_positive, default=0, metavar="N", help="number of data nodes")
-    parser.add_argument("--zones", type=_positive, default=0, metavar="N", help="number of zones of the nodes")
-    parser.add_argument("--clients", type=_positive, default=0, metavar="N", help="maximum number of clients")
+    _add_sizes(parser)
     parser.add_argument(
         "--calls", type=_positive, default=0, metavar="N", help="maximum number of calls before the faults end"
     )

@@ -21,7 +21,9 @@ FIRST_ID, SECOND_ID = DATA_NODE_IDS[:2]
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_data_nodes_follow_the_catalog_under_faults(engine):
     kinds = [faults.Duplicates, faults.Delays, link_faults.Replays, faults.CrashesInside, data_loss.RottenTables]
-    world = World(1, consensus=ENGINES[engine], workload="permissions", clients=1, nodes=3, data_nodes=2, zones=3, faults=kinds)
+    world = World(
+        1, consensus=ENGINES[engine], workload="permissions", clients=1, nodes=3, data_nodes=2, zones=3, faults=kinds
+    )
     world.run()
     assert world.counts["a request of a data node"]
     assert [each.zone for each in world.members[FIRST_ID].group.query(c.ListNodes())] == ["z2", "z3", "z1", "z2", "z3"]

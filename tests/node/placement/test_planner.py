@@ -164,6 +164,16 @@ def test_a_move_to_a_silent_node_is_canceled():
     assert sorted(each.id for each in catalog.groups[0].replicas) == [1, 2, 3]
 
 
+def test_a_stuck_move_delays_no_repair_and_ends_if_its_target_drains():
+    catalog = Catalog("abc").create(2)
+    catalog.join("a")
+    [move] = catalog.plan()
+    catalog.contact[3] = Contact.DEAD
+    assert [each.reason for each in catalog.plan()] == ["n3 is dead"]
+    catalog.set_state(4, c.NodeState.DRAINING)
+    assert {each.group: sorted(each.nodes) for each in catalog.plan()}[move.group] == [1, 2, 3]
+
+
 def test_a_full_node_gives_replicas_away_and_gets_none_back_for_a_little_room():
     catalog = Catalog("aaaa", size=100).create(8)
     catalog.capacity[1] = 500

@@ -5,7 +5,7 @@ import pytest
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
-from ostraka.errors import MembersChanged
+from ostraka.errors import MembersChanged, Overloaded
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
@@ -195,6 +195,25 @@ def test_a_removed_member_is_replaced_at_once(cluster):
     cluster.kill(1)
     cluster.settle()
     assert len(cluster.holders()) == 3
+
+
+def test_a_removed_member_hands_its_group_to_the_last_one(cluster):
+    change_default_group(cluster, Members((1, 2)))
+    for number in (3, 4, 5):
+        cluster.kill(number)
+    assert cluster.planner.number < 3
+    cluster.place(2, 1)
+    change_default_group(cluster, Members((1,)))
+    cluster.until(lambda: was_removed(cluster.nodes[1].host, cluster.nodes[1].default, 2))
+    cluster.kill(2)
+    assert cluster.get(1, b"k") == b"1"
+
+
+def test_the_space_of_a_deleted_replica_is_returned_once_the_disk_has_room_for_that(by_hand):
+    cluster, results = Five().place(1), [None, Overloaded("no room")]
+    cluster.nodes[1].store.compact = lambda done: done(results.pop())
+    cluster.move(2)
+    assert cluster.until(lambda: not results)
 
 
 def test_the_member_with_the_only_replica_must_be_drained_first():

@@ -10,9 +10,18 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.commands import Keyspace, ListDeletedGroups, ListKeyspaces, ListPlacements
+from ostraka.database.commands import (
+    FindNode,
+    Keyspace,
+    ListDeletedGroups,
+    ListKeyspaces,
+    ListPlacements,
+    Node,
+    NodeState,
+)
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import ADDED_LOGS, Placements, log_id
+from ostraka.node.catalog import follower
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 
@@ -20,8 +29,8 @@ from ostraka.node.host import Host
 class NodeHoldings:
     """One state of the catalog, as far as it concerns this node's disk."""
 
-    def __init__(self, host: Host, catalog: Group, is_member: bool) -> None:
-        """`is_member`: False for a data node, which has only placed replicas."""
+    def __init__(self, host: Host, catalog: Group) -> None:
+        self.is_member: Final = catalog.status().role != follower.ROLE  # A data node has only placed replicas.
         self._host: Final = host
         self.keyspaces: Final[tuple[Keyspace, ...]] = catalog.query(ListKeyspaces())
         self.placements: Final[Placements] = catalog.query(ListPlacements())
@@ -29,12 +38,15 @@ class NodeHoldings:
         self.numbers: Final = {each.number for each in self.keyspaces}
         placed = self.placements.groups
         self.replicas: Final = {  # The `PlacedReplica.since` of this node's replica of each group.
-            group: 0 for each in self.keyspaces for group in each.groups if is_member and group not in placed
+            group: 0 for each in self.keyspaces for group in each.groups if self.is_member and group not in placed
         }
         for group, placement in placed.items():
             for replica in placement.replicas:
                 if replica.node == host.identity.member:
                     self.replicas[group] = replica.since
+        own: Node | None = catalog.query(FindNode(host.identity.member))
+        is_draining = own is not None and own.state is NodeState.DRAINING
+        self.gives_away_more: Final = is_draining and not placed.keys().isdisjoint(self.replicas)
 
     @property
     def is_outdated(self) -> bool:

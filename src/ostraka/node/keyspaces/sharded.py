@@ -16,7 +16,6 @@ the nodes share the work.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final, get_args
 
@@ -33,7 +32,6 @@ from ostraka.database.commands import (
     Done,
     Keyspace,
     ListKeyspaces,
-    ListNodes,
     ListPlacements,
     PlacementCommand,
     ReadFirstRevision,
@@ -46,6 +44,7 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members, Request
+from ostraka.node.clock import Timer
 from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.holdings import NodeHoldings
@@ -64,6 +63,8 @@ MAINTENANCE_INTERVAL: Final[Duration] = SECOND
 """The time from one round of the clean-up to the next."""
 OPENING_PAUSE: Final[Duration] = 20 * MILLISECOND
 """The time between two checks that a new keyspace is open."""
+COMPACTION_PAUSE: Final[Duration] = 10 * SECOND
+"""The time between two attempts to return the disk space of deleted replicas."""
 HEARTBEATS_PER_TIMEOUT: Final = 3
 """Number of heartbeats of an idle group in an election timeout. The default group sends more, but each costs CPU."""
 LINGER_FACTOR: Final = 4
@@ -97,8 +98,9 @@ class Keyspaces:
         self._settings: Final = settings
         self._timeout: Final = timeout
         self._open: Final[dict[str, OpenKeyspace]] = {}
+        self._next_compaction: Timer | None = None
         self.placer: Final = Placer(host, group, settings.election_timeout)
-        self._followed = self._holdings()  # The last durable state of the catalog on which this node has acted.
+        self._followed = NodeHoldings(host, group)  # The last durable catalog on which this node has acted.
         if not self._followed.is_outdated:
             self._open_replicas(self._followed)
             host.clock.call_soon(partial(host.attempt, self._delete_replicas))
@@ -111,7 +113,7 @@ class Keyspaces:
     @property
     def is_member(self) -> bool:
         """False on a data node."""
-        return all(each.is_member for each in self._group.query(ListNodes()) if each.id == self._host.identity.member)
+        return self._followed.is_member
 
     def get(self, name: str) -> OpenKeyspace | None:
         """The keyspace of this name; None if this node does not know it, or opens it at the moment."""
@@ -195,15 +197,12 @@ class Keyspaces:
         if outcome.members_changed:
             self._host.clock.call_soon(self._follow_default_group)
 
-    def _holdings(self) -> NodeHoldings:
-        return NodeHoldings(self._host, self._group, self.is_member)
-
     def _follow_rows(self) -> None:
         """Use the new routes at once. Open and delete replicas once the rows that say so are durable."""
         if self._host.stopped:
             return
         self._forget_deleted()
-        holdings = self._holdings()
+        holdings = NodeHoldings(self._host, self._group)
         self.placer.follow(holdings.placements)
         for keyspace in holdings.keyspaces:
             if keyspace.name in self._open:
@@ -233,13 +232,25 @@ class Keyspaces:
         for keyspace in self.open():
             for group in [each for each in keyspace.groups.values() if self._followed.has_removed(each)]:
                 keyspace.remove_replica(group.id)
-        if self._followed.delete_others():
-            with suppress(Overloaded):  # There is no room for it: `DiskSpaceMonitor` will try again.
-                self._host.flusher.compact(self._compacted)
+        # A compaction rewrites all files. So a draining node makes only one, after its last replica has left.
+        if self._followed.delete_others() and not self._followed.gives_away_more:
+            self._compact()
+
+    def _compact(self) -> None:
+        try:
+            self._host.flusher.compact(self._compacted)
+        except Overloaded as error:
+            self._compacted(error)
 
     def _compacted(self, failure: OstrakaError | None) -> None:
+        host = self._host
         if isinstance(failure, StorageError):
-            self._host.fail(failure)
+            host.fail(failure)
+        elif failure is not None:  # The disk has no room for it yet.
+            if self._next_compaction is not None:
+                self._next_compaction.cancel()
+            again = partial(host.attempt, self._compact)
+            self._next_compaction = host.clock.call_at(host.clock.now() + COMPACTION_PAUSE, again)
 
     def _open_replicas(self, holdings: NodeHoldings) -> None:
         for keyspace in self.known():  # The state may have changed again during the flush.

@@ -22,10 +22,14 @@ from ostraka.model.placement import Placement, Placements, ReplicaState
 from ostraka.model.requests import Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.placement.findings import state_of
 from ostraka.node.placement.overview import Overview
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.reconfiguration import Reconfiguration
 from ostraka.node.placement.reports import Reports
+
+IDLE_ROUNDS: Final = 5
+"""While only sizes and loads change, an idle planner runs once in this many rounds."""
 
 
 class Placer:
@@ -41,6 +45,7 @@ class Placer:
         self._interval: Final = interval
         self._reconfiguration: Final = Reconfiguration(host, catalog)
         self._is_needed = self._is_running = False
+        self._idle_facts: object = None  # The facts for which the planner has last found nothing to do.
         self._proposed = 0  # The number of the planner's unanswered commands.
         catalog.change_checks.append(self._member_change_refusal)
 
@@ -99,10 +104,16 @@ class Placer:
         self.reports.send()
         self._reconfigure()
         if self._catalog.role == "leader" and not self._proposed:
-            overview = self.overview()
-            for command in plan(overview):
-                self._proposed += 1
-                self._catalog.propose(Request(encode(command)), partial(self._answered, _event(overview, command)))
+            self._plan(self.overview())
+
+    def _plan(self, overview: Overview) -> None:
+        states = [(node, state_of(view), view.takes_replicas, not view.room) for node, view in overview.nodes.items()]
+        facts = overview.placements, states, self._host.clock.now() // (IDLE_ROUNDS * self._interval)
+        commands = [] if facts == self._idle_facts else plan(overview)
+        self._idle_facts = None if commands else facts
+        for command in commands:
+            self._proposed += 1
+            self._catalog.propose(Request(encode(command)), partial(self._answered, _event(overview, command)))
 
     def _reconfigure(self) -> None:
         for group, placement in self._local_replicas():

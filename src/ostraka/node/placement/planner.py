@@ -22,8 +22,8 @@ from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import MAX_GROUPS, Placement, ReplicaState
 from ostraka.node.placement.overview import Contact, Overview
 
-MAX_TRANSFERS: Final = 2
-"""Maximum number of replicas that a node sends or receives at a time."""
+MAX_TRANSFERS: Final = 1
+"""Maximum number of replicas that a node sends or receives at a time. The repair of a loss may add one more."""
 FULL_SHARE: Final = 0.1
 """A node gives replicas away if less than this part of its capacity is free."""
 ROOMY_SHARE: Final = 0.2
@@ -129,13 +129,15 @@ class _Plan:
     # Enough replicas, and free disk.
 
     def _cancel_if_stuck(self, placement: Placement) -> None:
-        """Go back to the earlier replicas if the change waits for a node that does not answer."""
+        """Go back to the earlier replicas if the change waits for a node that does not answer, or drains."""
         alive, target = self._overview.alive(placement.nodes), placement.target
         kept = [each for each in target if each in alive or (each in placement.source and each in self._nodes)]
+        added = [each.node for each in placement.replicas if each.since == placement.version]
+        kept = [each for each in kept if each in self.usable or each not in added]
         if len(kept) < len(target) or 2 * len(set(alive) & set(target)) <= len(target):
             kept += [each for each in alive if each not in target]
             if kept and tuple(kept) != target:
-                self._begin(placement, kept, "a node of the last change does not answer")
+                self._begin(placement, kept, "the last change is canceled")
 
     def _repair(self, placement: Placement) -> None:
         """Remove, add or replace one replica, if their number is wrong, or a node can't keep its replica."""
@@ -304,8 +306,10 @@ class _Plan:
 
     def _move(self, placement: Placement, kept: Sequence[NodeId], targets: Sequence[NodeId], reason: str) -> bool:
         """Add a replica on the first target that is not busy, and remove those that are not kept. False: not now."""
-        free = [node for node in targets if self._transfers[node] < MAX_TRANSFERS]
-        if not free or self._transfers[self._sender(placement, kept)] >= MAX_TRANSFERS:
+        is_urgent = len(self._overview.alive(placement.nodes)) <= len(kept)
+        limit = MAX_TRANSFERS + is_urgent
+        free = [node for node in targets if self._transfers[node] < limit]
+        if not free or self._transfers[self._sender(placement, kept)] >= limit:
             return False
         self._count_transfers(placement, free[:1], [node for node in placement.nodes if node not in kept])
         self._held[free[0]] += 1

@@ -16,6 +16,8 @@ from ostraka.transport import wire
 MISSED_REPORTS: Final = 5
 MISSED_WITHOUT_LINK: Final = 2
 """The number of missed reports after which a node is silent: with a connection, and without one."""
+REPORTS_PER_MEASUREMENT: Final = 10
+"""The number of reports with the same sizes of groups. A measurement may read rows."""
 
 _UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 
@@ -33,6 +35,7 @@ class Reports:
         self._last: Final[dict[NodeId, tuple[Instant, wire.Usage]]] = {}
         self._usage: Final[dict[GroupId, GroupUsage]] = {}
         self._applied: dict[GroupId, Index] = {}  # Of the groups that this node led at its last report.
+        self._sent = 0
         self._sent_at: Instant = 0
         self._cut_off_at: Instant = host.clock.now()  # The waiting time for a repair begins no earlier.
         host.links.handlers[wire.Usage] = self._received
@@ -42,9 +45,12 @@ class Reports:
         host, now = self._host, self._host.clock.now()
         groups = [each for each in host.groups.values() if each.role == "leader" and each is not self._catalog]
         led = {}
+        self._sent += 1
         for group in groups:
             entries = group.applied - self._applied.get(group.id, group.applied)
-            led[group.id] = group.live_size(), entries * SECOND // max(now - self._sent_at, self._interval)
+            is_known = group.id in self._applied and group.id in self._usage and self._sent % REPORTS_PER_MEASUREMENT
+            size = self._usage[group.id].size if is_known else group.live_size()
+            led[group.id] = size, entries * SECOND // max(now - self._sent_at, self._interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
         usage = wire.Usage(DEFAULT_GROUP, *self.space(), led)
         self._received(host.identity.member, usage)

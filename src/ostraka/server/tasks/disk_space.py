@@ -178,7 +178,8 @@ class DiskSpaceMonitor:
 
     def _space(self, headroom: int) -> tuple[int, int]:
         """The size of this node's data, and its room."""
-        size, quota = self._member.size_in_use(), self._member.quota
+        quota = self._member.quota
+        size = self._member.size_in_use() if quota else self._member.state_size()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
     def _sweep(self) -> None:

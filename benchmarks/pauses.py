@@ -27,15 +27,16 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 import catching_up
-from backups import save
+from backups import ETCDCTL, save
 from filling import VALUES, fill, key
 from hostile import leader
 from versus.usage import describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Client
-from ostraka.harness.cluster import Cluster
+from ostraka.harness.cluster import SERVE, Cluster
 
 LOW_RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
+STRACE = ("strace", "-D", "-f", "--seccomp-bpf", "-o", os.devnull, "--trace=pread64")
 Call = Callable[[AsyncClient], Awaitable[object]]
 
 
@@ -143,13 +144,27 @@ def cold(cluster: Cluster, keys: int) -> None:
         notes.append(asyncio.run(read_cold(cluster, page, 1)))
 
 
-def deletion(cluster: Cluster) -> None:
+@contextlib.contextmanager
+def watching(endpoint: str) -> Iterator[None]:
+    """Watch all keys during a block, and then wait for the response with their deletion."""
+    command = [str(ETCDCTL), "--endpoints", endpoint, "watch", "--prefix", "key/"]
+    with tempfile.TemporaryFile() as output, subprocess.Popen(command, stdout=output) as process:
+        try:
+            catching_up.until(lambda: output.tell() or None)
+            yield
+            catching_up.until(lambda: b"DELETE" in os.pread(output.fileno(), 1 << 20, 0) or None)
+        finally:
+            process.kill()
+
+
+def deletion(cluster: Cluster, is_watched: bool) -> None:
     pid = cluster.nodes[0].pid
     assert pid is not None
     with Client(cluster.endpoints, timeout=120) as client:
         with row("a deletion", cluster.endpoints, put_anywhere, LOW_RATE) as notes:
             before = memory_kib(pid)[1] >> 10
-            notes.append(f"{client.delete(prefix='key/').deleted:,} keys")
+            with watching(cluster.endpoints[0]) if is_watched else contextlib.nullcontext():
+                notes.append(f"{client.delete(prefix='key/').deleted:,} keys")
             notes.append(f"peak memory from {before} to {memory_kib(pid)[1] >> 10} MiB")
         with row("a read of the deleted range", cluster.endpoints, put, LOW_RATE):
             list(client.scan(prefix="key/", keys_only=True))
@@ -162,6 +177,10 @@ def main() -> None:
     parser.add_argument("--only", default="upkeep,cold,deletion")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--rate", type=int, default=4000)
+    parser.add_argument(
+        "--read-delay", type=int, default=0, help="for cold: µs that strace adds to each read of a file"
+    )
+    parser.add_argument("--watch", action="store_true", help="for deletion: etcdctl watches the deleted keys")
     options, flags = parser.parse_args(), ("--log-level", "warn")
     with tempfile.TemporaryDirectory() as directory:
         print(describe_machine(Path(directory)))
@@ -171,13 +190,14 @@ def main() -> None:
                 cluster.start()
                 upkeep(cluster, options.rate)
         if options.only != "upkeep":
-            with Cluster(Path(directory) / "one", 1, flags=flags) as cluster:
+            delay = (*STRACE, f"--inject=pread64:delay_enter={options.read_delay}") if options.read_delay else ()
+            with Cluster(Path(directory) / "one", 1, command=(*delay, *SERVE), flags=flags) as cluster:
                 fill(cluster, options.keys)
                 cluster.start()
                 if "cold" in options.only:
                     cold(cluster, options.keys)
                 if "deletion" in options.only:
-                    deletion(cluster)
+                    deletion(cluster, options.watch)
 
 
 if __name__ == "__main__":

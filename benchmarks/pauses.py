@@ -30,6 +30,7 @@ import catching_up
 from backups import ETCDCTL, save
 from filling import VALUES, fill, key
 from hostile import leader
+from versus.main import REPOSITORY
 from versus.usage import describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Client
@@ -182,7 +183,9 @@ def main() -> None:
     )
     parser.add_argument("--watch", action="store_true", help="for deletion: etcdctl watches the deleted keys")
     options, flags = parser.parse_args(), ("--log-level", "warn")
-    with tempfile.TemporaryDirectory() as directory:
+    place = REPOSITORY / "build" / "bench"  # The system's temporary directory may be in memory.
+    place.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=place) as directory:
         print(describe_machine(Path(directory)))
         print("| during | seconds | p50, ms | p99 | p99.9 | longest | |\n|---|---:|---:|---:|---:|---:|---|")
         if "upkeep" in options.only:

@@ -360,12 +360,6 @@ class Database:
                 return self._deletions.pending
             case Deleting():
                 return self._deletions.completed(query)
-            case ListMembers():
-                return members.known_members(table)
-            case ListNodes():
-                return nodes.known(table)
-            case FindNode():
-                return nodes.find(table, query.id)
             case TakeWrittenKeys():
                 written, self._tracked.written = self._tracked.written, set()
                 return written
@@ -381,16 +375,6 @@ class Database:
                 return self._has_transactions()
             case AwaitsRevision():
                 return table.get(RESTORED_KEY) is not None
-            case ListKeyspaces():
-                return keyspaces.known(table)
-            case ListPlacements():
-                return placement.known(table)
-            case ReadFirstRevision():
-                return keyspaces.first_revision(table, query.name)
-            case ListDeletedGroups():
-                return keyspaces.deleted_groups(table)
-            case ListBuckets():
-                return buckets.known(table)
             case ReadApplication():
                 return self._application
             case ListLeases():
@@ -401,7 +385,7 @@ class Database:
             case ListDueLeases():
                 return self._due_leases(query)
             case _:
-                raise TypeError(f"not a query of the database: {query!r}")
+                return _read_catalog(query, table)
 
     def digest(self, table: Table) -> bytes:
         """The digest of all replicated state: 32 bytes."""
@@ -940,6 +924,29 @@ class Database:
             )
         if 1 < version < COMMAND_VERSION and version not in RELEASED_VERSIONS:
             raise unreleased_format(f"the cluster has version {version} of its commands")
+
+
+def _read_catalog(query: Any, table: Table) -> Any:
+    """Answer a query about members, nodes, keyspaces or buckets."""
+    match query:
+        case ListMembers():
+            return members.known_members(table)
+        case ListNodes():
+            return nodes.known(table)
+        case FindNode():
+            return nodes.find(table, query.id)
+        case ListKeyspaces():
+            return keyspaces.known(table)
+        case ListPlacements():
+            return placement.known(table)
+        case ReadFirstRevision():
+            return keyspaces.first_revision(table, query.name)
+        case ListDeletedGroups():
+            return keyspaces.deleted_groups(table)
+        case ListBuckets():
+            return buckets.known(table)
+        case _:
+            raise TypeError(f"not a query of the database: {query!r}")
 
 
 def _user_of(payload: bytes) -> str:

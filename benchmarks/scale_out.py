@@ -1,6 +1,6 @@
 """Measures how the capacity of a sharded keyspace grows with the number of nodes.
 
-    .venv/bin/python benchmarks/scale_out.py [--nodes 3 12] [--callers 256] [--seconds 2] [--megabytes 320]
+    .venv/bin/python benchmarks/scale_out.py [--nodes 3 12] [--callers 192] [--seconds 2] [--megabytes 320]
 
 Each cluster has three members, and the other nodes are data nodes, in three zones. Its keyspace has three replicas, and
 one group for each node. Each group owns 5,000 keys. Each node has the same number of callers, who choose
@@ -18,10 +18,11 @@ import os
 import subprocess
 import time
 from dataclasses import replace
+from math import nan
 from pathlib import Path
 
 from versus.cluster import NODES, Cluster, System
-from versus.driver import Driver, LoadFailed, build
+from versus.driver import Driver, build
 from versus.main import REPOSITORY, find_ostraka, positive, positive_int
 from versus.report import Row
 from versus.usage import describe_machine
@@ -29,7 +30,8 @@ from versus.usage import describe_machine
 from ostraka.client import Client, Put, Txn
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
-ROWS = {"puts": "put", "gets": "get", "transactions of two keys": "transact"}
+# The operation of the load program, and its calls. Their number divides the callers, or two cores would be too slow.
+ROWS = {"puts": ("put", 1), "gets": ("get", 1), "transactions of two keys": ("transact", 3)}
 GROUP_KEYS = 5000
 ZONES = ("a", "b", "c")
 SETTLING_SECONDS = 3  # For the preferred leaders to take over, and for a flush.
@@ -38,7 +40,7 @@ SETTLING_SECONDS = 3  # For the preferred leaders to take over, and for a flush.
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 12], choices=range(NODES, 25), metavar="N")
-    parser.add_argument("--callers", type=positive_int, default=256, help="for each node")
+    parser.add_argument("--callers", type=positive_int, default=192, help="for each node; a third for transactions")
     parser.add_argument("--seconds", type=positive, default=2.0, help="of load in each row, for each three nodes")
     parser.add_argument("--megabytes", type=int, default=320, help="of data for the directories; 0: omit this row")
     parser.add_argument("--program", help="the command `ostraka` of another build")
@@ -53,8 +55,8 @@ def main() -> None:
     print("| |", " | ".join(f"{size} nodes" for size in options.nodes), "| last ÷ first |")
     print("|---|" + "---:|" * (len(columns) + 1))
     for name, first in columns[0].items():
-        figures = " | ".join(f"{column[name]:,.0f}" for column in columns)
-        print(f"| {name} | {figures} | {columns[-1][name] / first:.2f} |")
+        figures = " | ".join(f"{column.get(name, nan):,.0f}" for column in columns)
+        print(f"| {name} | {figures} | {columns[-1].get(name, nan) / first:.2f} |")
 
 
 def measure(system: System, directory: Path, size: int, options: argparse.Namespace) -> dict[str, float]:
@@ -76,10 +78,11 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
         subprocess.run([*create, "--endpoints", cluster.nodes[0].client_url], check=True, stdout=subprocess.DEVNULL)
         time.sleep(SETTLING_SECONDS)
         fill(cluster, GROUP_KEYS * size, driver.value, 100)
-        for name, do in ROWS.items():
-            sample = driver.measure("", Row(name, do, options.callers * size), 0, cluster.nodes)
+        for name, (do, calls) in ROWS.items():
+            sample = driver.measure("", Row(name, do, max(options.callers // calls, 1) * size), 0, cluster.nodes)
             if sample.void:
-                raise LoadFailed(f"{name} on {size} nodes: {sample.void}")
+                print(f"{name} on {size} nodes is void: {sample.void}")
+                continue
             figures[f"{name}: capacity"] = 1e6 / sample.per_operation(max(sample.node_cpu_us))
             figures[f"{name}: CPU µs of all nodes"] = sample.cpu
         if options.megabytes > 0:

@@ -79,6 +79,7 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
     leader: NodeId
     snapshot: bytes = b""  # The ledger's `Snapshot`. It has no ranges if the caller has the present ones.
     ranges: bytes = b""  # The digest of the snapshot's range map.
+    clock: int = 0  # The ledger's, also if the snapshot is omitted.
 
 
 decode_step: Final = msgspec.msgpack.Decoder(RemoteStep).decode

@@ -167,7 +167,7 @@ class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
 
 
 class Calls(Frame, frozen=True, gc=False, tag=20):
-    """Calls to replicas on the receiver: see `node.calls`. Without the right ticket, the frame only asks for it."""
+    """Calls to replicas on the receiver: see `node.keyspaces.calls`. Without the ticket, it asks for one."""
 
     session: int
     ticket: int

@@ -152,6 +152,14 @@ def test_the_range_map_travels_only_after_a_change(cluster):
     assert sum(b"boundary" in each.snapshot for each in results) == 1
 
 
+def test_the_revision_at_which_watches_begin_includes_all_that_the_node_has_shown(cluster):
+    cluster.run(1, cluster.at(1).coordinator.change_ranges(Split(b"boundary")))
+    assert cluster.put(5, b"a", b"1").revision <= cluster.at(5).revision
+    revision = cluster.put(2, b"a", b"2").revision
+    cluster.at(2).remove_replica(LEDGER)
+    assert cluster.at(2).revision >= revision
+
+
 def test_a_kept_snapshot_expires(cluster):
     revision = cluster.put(1, b"a", b"new").revision
     cluster.pause(100)

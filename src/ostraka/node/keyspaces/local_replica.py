@@ -13,9 +13,9 @@ from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded
 from ostraka.model.ids import Duration, Index
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Members, Request
-from ostraka.node.calls import NO_REPLICA, Respond
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.calls import NO_REPLICA, Respond
 from ostraka.node.reads.waiting import Ready
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, Sampler
 from ostraka.sharding.commands import GroupLoad, OwnedRange, ReadLoad, Snapshot, encode
@@ -140,7 +140,10 @@ class LocalReplica:
         if error is not None:
             return encode(RemoteResult(_fate_of(error), str(error).encode(), 0, group.epoch, group.leader))
         snapshot = self._snapshot_for(step) if self._is_ledger and not self.has_ended else b""
-        return encode(RemoteResult(Fate.DONE, body, group.applied, group.epoch, group.leader, snapshot, self._digest))
+        clock = 0 if self._snapshot is None else self._snapshot.timestamp
+        return encode(
+            RemoteResult(Fate.DONE, body, group.applied, group.epoch, group.leader, snapshot, self._digest, clock)
+        )
 
     def _snapshot_for(self, step: RemoteStep) -> bytes:
         """The encoded snapshot. A new range map may be large, so only a step that all works of a turn share gets it."""

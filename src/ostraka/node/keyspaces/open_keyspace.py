@@ -183,7 +183,7 @@ class OpenKeyspace:
     @property
     def revision(self) -> Timestamp:
         """The keyspace's revision, as far as this node knows."""
-        return self.ledger.last_snapshot().timestamp
+        return self.ledger.revision
 
     def compaction(self) -> tuple[Timestamp, bool]:
         """The revision to which the local replicas are compacted, and whether compacted versions are still there."""

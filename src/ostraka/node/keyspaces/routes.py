@@ -21,9 +21,9 @@ from ostraka.database.commands import VERSION_12
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded
 from ostraka.model.ids import MILLISECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
 from ostraka.model.requests import Request
-from ostraka.node.calls import PeerCall
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.calls import PeerCall
 from ostraka.node.keyspaces.local_replica import LocalReplica
 from ostraka.sharding.commands import OwnedRange, ReadClock, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
@@ -99,6 +99,7 @@ class GroupRoute:
         self._leader: NodeId = 0
         self._avoided: NodeId = 0  # The last node that has failed, or that had no leader.
         self._shared: Final[dict[Action, _OpenStep]] = {}  # The last read index, and the last request for a snapshot.
+        self._clock = 0  # The highest timestamp from replicas of the ledger that are not, or no longer, on this node.
         self._snapshot = Snapshot(0, {}, ())
         self._snapshot_index: Index = -1
         self._snapshot_expiry: Instant = 0
@@ -111,6 +112,7 @@ class GroupRoute:
         replica = self._replica
         if replica is not None:
             self._note_local(replica)
+            self._clock = self.revision if self._group == self._routes.ledger else 0
             self._replica = None
             replica.end()
 
@@ -145,6 +147,11 @@ class GroupRoute:
         """True if queries show at least what was committed when this node started."""
         replica = self._replica
         return self._had_read_index or (replica is not None and not replica.group.read_waiters.is_behind)
+
+    @property
+    def revision(self) -> int:
+        """The highest timestamp of the ledger that this node has seen."""
+        return max(self._clock, self.last_snapshot().timestamp)
 
     def last_snapshot(self) -> Snapshot:
         """The ledger's newest snapshot on this node, of any age. If there is none, its timestamp is 0."""
@@ -285,6 +292,7 @@ class GroupRoute:
 
     def _note_state(self, result: RemoteResult, ranges: tuple[OwnedRange, ...]) -> None:
         self.require(result.applied)
+        self._clock = max(self._clock, result.clock)
         if result.snapshot and result.applied >= self._snapshot_index:
             self._snapshot_expiry = self._host.clock.now() + SNAPSHOT_LIFETIME
             if result.applied > self._snapshot_index:

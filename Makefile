@@ -90,6 +90,8 @@ bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/consistency.py --rounds 3 --seconds 1
 	$(COMPILED)/bin/python benchmarks/buckets.py --rounds 2 --seconds 1
 	$(COMPILED)/bin/python benchmarks/clients.py --server ostraka --rounds 3 --seconds 0.5
+	$(COMPILED)/bin/python benchmarks/scale_out.py
+	$(BIN)/python benchmarks/many_nodes.py
 	benchmarks/peers/build.sh $(PEERS)
 	$(RUN_PEERS) -rows '^put (1|256)$$|hot' bench
 	$(RUN_PEERS) -systems ostraka,etcd,floor tail

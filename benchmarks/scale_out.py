@@ -78,6 +78,7 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
         subprocess.run([*create, "--endpoints", cluster.nodes[0].client_url], check=True, stdout=subprocess.DEVNULL)
         time.sleep(SETTLING_SECONDS)
         fill(cluster, GROUP_KEYS * size, driver.value, 100)
+        replace(driver, seconds=0.5).measure("", Row("links and caches", "get", 16 * size), 0, cluster.nodes)
         for name, (do, calls) in ROWS.items():
             sample = driver.measure("", Row(name, do, max(options.callers // calls, 1) * size), 0, cluster.nodes)
             if sample.void:
@@ -87,7 +88,7 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
             figures[f"{name}: CPU µs of all nodes"] = sample.cpu
         if options.megabytes > 0:
             fill(cluster, options.megabytes * 8, 128 << 10, 4)
-            time.sleep(SETTLING_SECONDS)
+            time.sleep(3 * SETTLING_SECONDS)
             figures["largest data directory, MiB"] = max(
                 megabytes(cluster.directory / each.name) for each in cluster.nodes
             )

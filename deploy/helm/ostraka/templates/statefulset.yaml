@@ -154,6 +154,8 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            - name: tmp  # For backups of sharded keyspaces.
+              mountPath: /tmp
             {{- if .Values.tls.clientSecret }}
             - name: client-tls
               mountPath: /tls/client
@@ -164,8 +166,9 @@ spec:
               mountPath: /tls/peer
               readOnly: true
             {{- end }}
-      {{- if or .Values.tls.clientSecret .Values.tls.peerSecret }}
       volumes:
+        - name: tmp
+          emptyDir: {}
         {{- with .Values.tls.clientSecret }}
         - name: client-tls
           secret:
@@ -176,7 +179,6 @@ spec:
           secret:
             secretName: {{ . }}
         {{- end }}
-      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

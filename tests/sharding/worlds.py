@@ -458,7 +458,7 @@ class World:
         """Crash and restart a node. Its coordinators are gone, and its clients get no answer."""
         self.note("crash", node.number)
         self.counts["crashes"] += 1
-        calls, node.keyspaces.calls = node.calls, []
+        calls, node.calls = node.calls, []
         node.start()
         for call in calls:
             call.end(None, OutcomeUnknown("the node has crashed"))
@@ -471,12 +471,12 @@ class World:
         node = self.dice.choice(self.nodes)
 
         def begin() -> None:
-            node.keyspaces.calls.append(call)
+            node.calls.append(call)
             self.run(node, work(node.coordinator), answer)
 
         def answer(result: Any, error: Exception | None) -> None:
-            if call in node.keyspaces.calls:
-                node.keyspaces.calls.remove(call)
+            if call in node.calls:
+                node.calls.remove(call)
             self.soon(partial(call.end, result, error))
 
         if self.dice.random() < self.faults.unknown:

@@ -66,6 +66,8 @@ def seen(monkeypatch):
 
 @pytest.mark.parametrize("workload", ["transactions", "watches"])
 def test_large_deletions_are_atomic(seen, workload):
-    for seed in range(SEEDS):
+    for seed in range(SEEDS + 20):  # Some runs have no deletion of several keys.
         World(seed, workload=workload).run()
-    assert seen["removed"] > seen["deletions"] > 0
+        if seed + 1 >= SEEDS and seen["removed"] > seen["deletions"] > 10:
+            return
+    pytest.fail(f"too little happened: {seen}")

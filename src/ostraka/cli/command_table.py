@@ -149,7 +149,6 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         {
             "drain": Command("commands.admin.node.drain", "move all replicas of keyspaces away from a node"),
             "remove": Command("commands.admin.node.remove", "drain a data node, and remove it permanently"),
-            "list": Command("commands.admin.node.nodes", "list the nodes"),
         },
     ),
     "move-leader": Command("commands.admin.member.move_leader", "transfer the leadership to another member"),

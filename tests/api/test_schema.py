@@ -6,6 +6,7 @@ import importlib
 import subprocess
 import sys
 from importlib import resources
+from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -84,7 +85,8 @@ def test_every_method_has_its_path_classes_and_streams() -> None:
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": (True, True),
     }
     assert sum(path.startswith("/etcdserverpb.Auth/") for path in METHODS) == 17
-    assert len(METHODS) == 6 + 1 + 1 + 5 + 5 + 8 + 17 + 5 + 2 + 2 + 2 + 1 + 2 + 8 + 3 + 7 + 4 + 2
+    protocols = [each for each in (files("ostraka.api") / "protocols").iterdir() if each.name.endswith(".proto")]
+    assert len(METHODS) == sum(each.read_text().count("  rpc ") for each in protocols)
 
 
 def test_no_name_is_in_two_packages() -> None:

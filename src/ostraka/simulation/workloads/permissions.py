@@ -14,6 +14,7 @@ from ostraka.database import error_messages
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.etcd_enums import PermissionKind
+from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.workloads.registers import Attempt, Client
@@ -75,6 +76,8 @@ class Permissions(Transactions):
             # The first attempt had another user, or none. The client can't learn the outcome.
             self._world.counts["a hidden reply"] += 1
             self._answer(attempt, None)
+        elif reply in REPEATED_AFTER_LOGIN and attempt.operation.answered is not None:
+            self._answer(attempt, None)  # Sessions don't store this refusal, so a retry may have had another result.
         else:
             super()._executed(attempt, reply, error)
 

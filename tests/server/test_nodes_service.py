@@ -110,3 +110,12 @@ def test_a_keyspace_is_on_every_member_until_all_are_upgraded():
             world.host.turn()
     assert [each.name for each in world.group.query(c.ListKeyspaces())] == ["old"]
     assert not world.group.query(c.ListPlacements()).groups
+
+
+def test_the_first_process_of_a_machine_is_removed_last():
+    world = NodesWorld()
+    for node, name in ((104, "a"), (105, "a.2")):
+        world.execute(c.AddNode(c.Node(node, name, (), (), "", 104)))
+        world.drain(name)
+    assert "first remove a.2" in world.remove("a")[1]
+    assert world.remove("a.2").removed and world.remove("a").removed

@@ -216,3 +216,25 @@ def test_all_movement_ends_with_all_replicas_after_any_changes(seed):
         assert {len({catalog.zones[node] for node in each}) for each in groups} == {min(wanted, 4)}
         counts = Counter(node for each in groups for node in each)
         assert all(counts[a] <= counts[b] + 1 for a in active for b in active if catalog.zones[a] == catalog.zones[b])
+
+
+def test_a_group_does_not_shrink_to_replicas_without_a_quorum():
+    catalog = Catalog("abc", size=100).create(1)
+    catalog.capacity[2], catalog.contact[3] = 105, Contact.SILENT
+    keyspaces.set_replicas(catalog.table, c.SetReplicas("orders", 1, ()))
+    assert catalog.plan()[0].nodes == (1, 2)
+
+
+def test_nodes_that_die_one_after_the_other_are_all_replaced():
+    catalog = Catalog("aaa").create(1)
+    for node in range(1, 9):
+        catalog.join("a")
+        catalog.contact[node] = Contact.DEAD
+        assert catalog.settle() == 1
+
+
+def test_one_dead_machine_is_replaced_however_many_processes_it_has():
+    catalog = Catalog("abc")
+    catalog.join("a" * 8, machine=4)
+    catalog.create(9).contact = dict.fromkeys(range(4, 12), Contact.DEAD)
+    assert catalog.settle() and catalog.counts.keys() == {1, 2, 3}

@@ -234,3 +234,59 @@ def test_full_nodes_stop_only_keyspaces_that_depend_on_them(by_hand):
         cluster.do(c.SetFullNodes(full))
         cluster.wait(0.01)
         assert keyspaces.placer.lacks_space(keyspaces.known()[0], alarmed) == refuses
+
+
+def test_an_empty_replica_on_the_node_of_a_founder_serves_no_step(by_hand, monkeypatch):
+    cluster, send = Five().place(1), Network.send
+    cluster.move(2)
+
+    def send_no_state(network, to, frame, *channel):
+        if not isinstance(wire.decode_frame(frame), wire.ReplicaMessage):
+            send(network, to, frame, *channel)
+
+    monkeypatch.setattr(Network, "send", send_no_state)
+    cluster.begin(1)
+    cluster.until(lambda: 1 in cluster.holders())
+    assert cluster.get(1, b"k") == b"1"
+
+
+def refusal_of_members(cluster, *members):
+    answers = []
+    cluster.planner.default.change_members(Members(members), answers.append)
+    return str(cluster.until(lambda: answers)[0] or "")
+
+
+def test_members_are_replaced_no_faster_than_their_replicas(by_hand):
+    cluster = Five().place(1, 2)
+    assert "ostraka node drain" in refusal_of_members(cluster, 1, 3, 4, 5)
+    cluster.begin(1, 2, 3)
+    cluster.settle()
+    assert not refusal_of_members(cluster, 1, 3, 4, 5)
+
+
+def test_a_member_stays_while_a_group_has_no_quorum_without_it(by_hand):
+    cluster = Five().place(1, 2, 3)
+    cluster.kill(3)
+    cluster.wait(6)
+    assert "ostraka node drain" in refusal_of_members(cluster, 1, 3, 4, 5)
+    assert not refusal_of_members(cluster, 1, 2, 4, 5)
+
+
+def test_a_member_stays_while_a_group_needs_another_of_its_processes(by_hand):
+    cluster = Five()
+    cluster.join(7, machine=2)
+    assert "ostraka node drain" in refusal_of_members(cluster.place(7), 1, 3, 4, 5)
+
+
+def test_a_group_may_have_fewer_replicas_than_the_quorum_of_the_members_assumes(by_hand):
+    cluster = Five(MULTIPAXOS, Settings(phase2_quorum=2)).place(1)
+    cluster.move(2, 3, 4)
+    cluster.move(5)
+    assert cluster.get(5, b"k") == b"1"
+
+
+def test_a_data_node_is_no_member_before_its_first_catalog():
+    """Otherwise it would raise the alarm for a full disk, which stops all puts, and never clear it."""
+    cluster = Cluster()
+    cluster.data_nodes.add(7)
+    assert not cluster.start(7).keyspaces.is_member

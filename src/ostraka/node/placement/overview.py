@@ -69,8 +69,14 @@ class Overview(msgspec.Struct, frozen=True):
 
     @property
     def is_cut_off(self) -> bool:
-        """True if most nodes don't report. Then the fault is more likely here, or in the network."""
-        return 2 * len(self.alive(self.nodes)) < len(self.nodes)
+        """True if most machines don't report. Then the fault is more likely here, or in the network.
+
+        Lost data nodes without replicas don't count. Otherwise they would add up over time, and end all repairs.
+        """
+        holders = {node for each in self.placements.groups.values() for node in each.nodes}
+        needed = {view.node.machine for node, view in self.nodes.items() if node in holders or view.node.is_member}
+        heard = {self.nodes[node].node.machine for node in self.alive(self.nodes)}
+        return len(heard) < len(needed - heard)
 
     def alive(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         return [each for each in nodes if each in self.nodes and self.nodes[each].contact is Contact.ALIVE]

@@ -126,16 +126,36 @@ class Placer:
 
     def _member_change_refusal(self, members: Members) -> str:
         """The reason why these can't be the members now, or "". A removed member may be switched off at any time."""
-        staying = {*members.everyone(), *[each.id for each in self._catalog.query(ListNodes()) if not each.is_member]}
-        removed = set(self._catalog.meta.members.everyone()) - staying
-        for each in self.placements.groups.values():
-            for nodes in (each.source, each.target):
-                if not removed.isdisjoint(nodes) and 2 * len(staying.intersection(nodes)) < len(nodes):
-                    return (
-                        f"group {each.group} of a sharded keyspace would lose most of its replicas; nothing was done; "
-                        "try again in some seconds, or first move them with `ostraka node drain`"
-                    )
+        removed = set(self._catalog.meta.members.everyone()).difference(members.everyone())
+        if not removed or not self.placements.groups:
+            return ""
+        overview = self.overview()
+        ending = {node for node, view in overview.nodes.items() if view.node.machine in removed}
+        for each in overview.placements.groups.values():
+            if not all(_can_lose(overview, nodes, ending) for nodes in (each.source, each.target)):
+                return (
+                    f"group {each.group} of a sharded keyspace would have no quorum without "
+                    f"{overview.names(ending.intersection(each.nodes))}; nothing was done; try again when its other "
+                    "replicas are complete and running, or first move this one with `ostraka node drain`"
+                )
         return ""
+
+
+def _can_lose(overview: Overview, nodes: Sequence[NodeId], ending: set[NodeId]) -> bool:
+    """True if a group on these nodes goes on without the ending ones.
+
+    Half of it is enough only if waiting can't help: the ending nodes are down, or no other could take their replicas.
+    """
+    if ending.isdisjoint(nodes):
+        return True
+    left = [node for node in nodes if node in overview.nodes and node not in ending]
+    if not overview.alive(ending.intersection(nodes)):
+        return 2 * len(left) >= len(nodes)
+    machines = {
+        view.node.machine for node, view in overview.nodes.items() if view.takes_replicas and node not in ending
+    }
+    has_spare = bool(machines - {overview.nodes[node].node.machine for node in left})
+    return 2 * len(overview.alive(left)) >= len(nodes) + has_spare
 
 
 def _route(placement: Placement) -> tuple[NodeId, ...]:

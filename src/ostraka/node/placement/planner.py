@@ -145,6 +145,9 @@ class _Plan:
         worst = max(nodes, key=lambda node: self._need_to_leave(placement, node))
         others, flaw = [node for node in nodes if node != worst], self._flaw(worst)
         if len(nodes) > wanted:
+            if 2 * len(self._overview.alive(others)) <= len(others):  # The group would stop.
+                worst = min((worst, *others), key=lambda node: bool(self._overview.alive([node])))
+                others = [node for node in nodes if node != worst]
             self._begin(placement, others, f"the keyspace has {wanted} replicas")
         elif flaw and (targets := self._best_targets(placement, others, FULL_SHARE)):
             self._move(placement, others, targets, f"{self._overview.name(worst)} {flaw}")

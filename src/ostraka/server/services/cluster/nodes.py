@@ -68,7 +68,10 @@ class NodesService:
         node = yield from self._find(rpc, ask.node)
         if node.is_member:
             return refusal(f"this is a member: run `ostraka node drain`, and then `ostraka member remove {node.id:x}`")
-        can_go = node.id not in self._ring() and _can_go(overview_of(self.member), node)
+        overview = overview_of(self.member)
+        if further := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
+            return refusal(f"its further processes would end with it: first remove {overview.names(further)}")
+        can_go = node.id not in self._ring() and _can_go(overview, node)
         can_go = can_go or node.state is NodeState.REMOVED
         return (yield from self._set_state(node, NodeState.REMOVED if can_go else NodeState.DRAINING))
 

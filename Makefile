@@ -112,6 +112,7 @@ soak: install
 	$(BIN)/python -m tests.soak.zones
 	$(BIN)/python -m tests.soak.zones --consensus multipaxos
 	$(BIN)/ostraka demo --nodes 9 > /dev/null
+	$(BIN)/python -m tests.soak.sharded_leases
 	$(MAKE) compiled
 	$(COMPILED)/bin/python -m tests.soak.requests --minutes 30
 	$(BIN)/python -m tests.soak.patroni

@@ -14,6 +14,7 @@ from ostraka.cli.request import (
     DONE,
     NOT_DONE,
     Table,
+    add_keyspace_option,
     command_parser,
     integer,
     lease_id,
@@ -34,6 +35,7 @@ def grant(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("ttl", type=integer(1, MAX_TTL), metavar="TTL", help="time to live in seconds")
     parser.add_argument("--id", type=lease_id, default=0, help="id of the lease, hexadecimal; default: a new one")
+    add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     request = etcd.LeaseGrantRequest(TTL=options.ttl, ID=options.id)
 
@@ -56,6 +58,7 @@ def time_to_live(arguments: Sequence[str]) -> int:
     parser = command_parser("lease timetolive", "Show the remaining time of a lease.")
     parser.add_argument("id", type=lease_id, metavar="ID")
     parser.add_argument("--keys", action="store_true", help="also show the keys of the lease")
+    add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     request = etcd.LeaseTimeToLiveRequest(ID=options.id, keys=options.keys)
 
@@ -70,7 +73,9 @@ def time_to_live(arguments: Sequence[str]) -> int:
 
 def list_all(arguments: Sequence[str]) -> int:
     """Run `ostraka lease list`. Returns the exit code."""
-    options = command_parser("lease list", "List all leases.").parse_args(arguments)
+    parser = command_parser("lease list", "List all leases.")
+    add_keyspace_option(parser)
+    options = parser.parse_args(arguments)
 
     def lines(reply: Any) -> list[str]:
         return [f"found {len(reply.leases)} leases", *[f"{each.ID:016x}" for each in reply.leases]]
@@ -83,6 +88,7 @@ def keep_alive(arguments: Sequence[str]) -> int:
     parser = command_parser("lease keep-alive", "Renew a lease repeatedly, until it has expired or until Ctrl-C.")
     parser.add_argument("id", type=lease_id, metavar="ID")
     parser.add_argument("--once", action="store_true", help="renew it once, and end")
+    add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     columns, rows = _ALIVE_TABLE
     try:
@@ -109,6 +115,7 @@ def _spaced(keys: Sequence[bytes]) -> tuple[Cell, ...]:
 def _parse_id(name: str, text: str, arguments: Sequence[str]) -> Any:
     parser = command_parser(name, text)
     parser.add_argument("id", type=lease_id, metavar="ID")
+    add_keyspace_option(parser)
     return parser.parse_args(arguments)
 
 

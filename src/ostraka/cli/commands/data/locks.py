@@ -17,7 +17,7 @@ from types import FrameType
 from ostraka.cli.commands.data.locked_command import CommandGroup
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import Exact, key_cell, print_as, readable
-from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_error
+from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, integer, print_error
 from ostraka.client import Leadership, Lock
 from ostraka.client.results import KeyValue
 from ostraka.errors import OstrakaError
@@ -42,6 +42,7 @@ def lock(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "command", nargs=argparse.REMAINDER, metavar="COMMAND", help="command to run, with its arguments"
     )
+    add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if command and command[0].startswith("-"):
@@ -70,6 +71,7 @@ def elect(arguments: Sequence[str]) -> int:
     _add_name_and_ttl(parser, "name of the election")
     parser.add_argument("value", nargs="?", help="value that identifies the candidate, such as its host name")
     parser.add_argument("--listen", action="store_true", help="print the present leader, and each new one")
+    add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     if options.listen == (options.value is not None):
         parser.error("give either VALUE, to be a candidate, or --listen, to observe the election")

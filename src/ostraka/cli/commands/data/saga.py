@@ -9,7 +9,7 @@ import msgspec
 
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, command_parser, print_error
+from ostraka.cli.request import DONE, add_keyspace_option, command_parser, print_error
 from ostraka.errors import OstrakaError
 from ostraka.recipes.saga_records import RECORDS, STATES, status_of
 
@@ -21,6 +21,7 @@ def saga(arguments: Sequence[str]) -> int:
     parser = command_parser("saga", "List the runs of sagas, with their states and last errors.")
     parser.add_argument("name", nargs="?", metavar="NAME", help="name of a saga; default: all")
     parser.add_argument("--state", choices=STATES, help="only the runs in this state")
+    add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     prefix = os.fsencode(f"{RECORDS}{options.name}/" if options.name else RECORDS)
     try:

@@ -117,6 +117,7 @@ soak: install
 	$(COMPILED)/bin/python -m tests.soak.requests --minutes 30
 	$(BIN)/python -m tests.soak.patroni
 	$(BIN)/python -m tests.soak.mirror
+	$(BIN)/python -m tests.soak.sharded_kubernetes
 	$(BIN)/python -m pip install --quiet --editable ".[ray]"
 	$(BIN)/python -m tests.fuzz --seconds 300
 	$(BIN)/python -m tests.sharding.protocol_model

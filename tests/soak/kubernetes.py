@@ -183,15 +183,22 @@ class Churn:
                 uncertain.add(name)
 
     def _watch(self, version: str) -> None:
-        with self._server.session() as session:
-            while not self._stop_watching.is_set():
-                query = {"watch": "1", "resourceVersion": version, "timeoutSeconds": "3"}
-                with session.get(self._url, params=query, stream=True, timeout=MAX_WAIT) as reply:
-                    assert reply.ok, f"the watch can't continue: {reply.text}"
-                    for event in map(json.loads, reply.iter_lines(None)):
-                        assert event["type"] != "ERROR", f"the watch can't continue: {event['object']}"
-                        self.events.append((event["type"], event["object"]))
-                        version = event["object"]["metadata"]["resourceVersion"]
+        follow(self._server, self._url, version, self.events, self._stop_watching)
+
+
+def follow(
+    server: ApiServer, url: str, version: str, events: list[tuple[str, Any]], stop: threading.Event, seconds: int = 3
+) -> None:
+    """Append all changes after this version to `events`, without listing again. `seconds`: of each call."""
+    with server.session() as session:
+        while not stop.is_set():
+            query = {"watch": "1", "resourceVersion": version, "timeoutSeconds": str(seconds)}
+            with session.get(url, params=query, stream=True, timeout=MAX_WAIT) as reply:
+                assert reply.ok, f"the watch can't continue: {reply.text}"
+                for event in map(json.loads, reply.iter_lines(None)):
+                    assert event["type"] != "ERROR", f"the watch can't continue: {event['object']}"
+                    events.append((event["type"], event["object"]))
+                    version = event["object"]["metadata"]["resourceVersion"]
 
 
 def _change(kind: str, changed: Any) -> tuple[str, str]:

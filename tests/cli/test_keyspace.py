@@ -58,6 +58,7 @@ def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_lef
         yield etcd.KeyValue(key=b"b", value=bytes(1_400_000))
         yield etcd.KeyValue(key=b"c", value=bytes(1_600_000))
 
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.lease_ttls", lambda file: [])
     monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.open_backup", lambda file: None)
     monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
     monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.newest_pairs", pairs)
@@ -101,6 +102,18 @@ def test_a_restored_keyspace_continues_above_its_backup_if_the_clock_is_behind(
     assert int(pair["mod_revision"]) > summary(open_backup(file)).revision
 
 
+def test_a_restored_key_ends_with_its_lease(run: Run, tmp_path: Path) -> None:
+    file = str(tmp_path / "leased.db")
+    for name in ("leased", "leased2"):
+        assert run("keyspace", "create", name, "--sharded", "--split", "m")[0] == 0
+    lease = run("lease", "grant", "600", "--keyspace", "leased")[1].split()[1]
+    assert run("put", "--keyspace", "leased", "z", "1", "--lease", lease)[0] == 0
+    assert run("snapshot", "save", file, "--keyspace", "leased")[0] == 0
+    assert run("keyspace", "restore", "leased2", file) == (0, "1 keys are restored to the keyspace leased2\n")
+    assert run("lease", "revoke", lease, "--keyspace", "leased2")[0] == 0
+    assert [run("get", "z", "--keyspace", name)[1] for name in ("leased", "leased2")] == ["z\n1\n", ""]
+
+
 def test_the_largest_value_that_a_put_accepts_is_restored(run: Run, tmp_path: Path) -> None:
     value, file = "v" * ((1536 << 10) - 12), str(tmp_path / "largest.db")
     for name in ("largest", "largest2"):
@@ -123,6 +136,7 @@ def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch
         assert run("put", "--keyspace", "twice", "other", "")[0] == 0
         yield etcd.KeyValue(key=b"a")
 
+    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.lease_ttls", lambda file: [])
     monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.open_backup", lambda file: None)
     monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
     monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.newest_pairs", pairs)

@@ -95,7 +95,7 @@ def test_etcdctl_works_on_the_port_of_a_keyspace_as_with_a_real_etcd(tmp_path: P
         with urlopen(Request(f"http://127.0.0.1:{port}/v3/kv/put?utf8=1", written), timeout=30) as reply:
             assert reply.status == 200
         assert etcdctl(port, "get json", "")[1] == "json\nworks\n"
-        assert "leases don't work with sharded keyspaces yet" in etcdctl(port, "lease grant 9", "")[2]
+        assert "granted with TTL(9s)" in etcdctl(port, "lease grant 9", "")[1]
 
 
 def test_a_keyspace_is_usable_at_once_and_survives_restarts_and_the_loss_of_a_member(cluster: Cluster) -> None:

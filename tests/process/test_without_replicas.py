@@ -2,7 +2,8 @@
 
 import pytest
 
-from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.api import etcd
+from ostraka.backup.contents import lease_ttls, newest_pairs, open_backup
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from tests.conftest import CONSENSUS
@@ -27,6 +28,7 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp
                 writer.put(key, value)
             assert [next(watch).key for _ in PAIRS] == list(PAIRS)
         assert {key: reader.get(key).value for key in PAIRS} == PAIRS
+        writer.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=-7, TTL=600))
     assert (
         main(["snapshot", "save", str(tmp_path / "o.db"), "--keyspace", "orders", "--endpoints", first.endpoint]) == 0
     )
@@ -41,6 +43,7 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp
     capsys.readouterr()
     assert main(["recover", str(first.data), str(member.data), "--save-keyspaces", str(tmp_path / "all")]) == 0
     assert saved_pairs(tmp_path / "all/orders.db") == dict.fromkeys(PAIRS, b"moved")
+    assert [lease_ttls(open_backup(tmp_path / name)) for name in ("o.db", "all/orders.db")] == [[(-7, 600)]] * 2
     assert "missing" not in capsys.readouterr().out.lower().partition("orders.db")[2]
     assert main(["recover", str(member.data), "--save-keyspaces", str(tmp_path / "some")]) == 1
     assert "its replicas were on d1" in capsys.readouterr().out and not (tmp_path / "some/orders.db").exists()

@@ -80,6 +80,15 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
             wanted = next(positions, None)
 
 
+def lease_ttls(file: BboltFile) -> list[tuple[int, int]]:
+    """The id and the TTL of each lease. Raises Corruption."""
+    try:
+        leases = [etcd.Lease.FromString(row) for _, row in file.rows(b"lease")]
+    except DecodeError as error:
+        raise Corruption(f"{file.path} is damaged: a lease can't be read: {error}") from error
+    return [(each.ID, each.TTL) for each in leases]
+
+
 def by_creation(pairs: Iterator[Any]) -> Iterator[Any]:
     """These `KeyValue`s in the order of their create revisions. Raises StorageError."""
     rows = ((pair.create_revision, pair.SerializeToString()) for pair in pairs)

@@ -126,7 +126,12 @@ def _leases(table: TableView) -> Iterator[Row]:
     """All leases. Each gets its full TTL again when the backup is restored, so that its owner can renew it."""
     for name, row in table.scan(b"l", b"m"):
         number = int.from_bytes(name[1:], "big", signed=True)
-        yield name[1:], b"\x08" + varint(number) + b"\x10" + varint(lease.decode(row).ttl)
+        yield lease_row(number, lease.decode(row).ttl)
+
+
+def lease_row(number: int, ttl: int) -> Row:
+    """A row of the bucket `lease`."""
+    return lease.row_key(number)[1:], b"\x08" + varint(number) + b"\x10" + varint(ttl)
 
 
 def _meta(applied: SnapshotMeta, database: DatabaseState) -> Iterator[Row]:

@@ -23,22 +23,22 @@ from typing import Final
 import msgspec
 
 from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.export import change_row, up_to, with_digest, write_out
+from ostraka.backup.export import change_row, lease_row, up_to, with_digest, write_out
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
-from ostraka.database import mvcc
+from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue, encode
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
 from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
-from ostraka.sharding.commands import OwnedRange, Timestamp
+from ostraka.sharding.commands import LeaseState, OwnedRange, Timestamp
 from ostraka.sharding.groups.rows import ShardState
 from ostraka.sharding.routing import owner_at
 from ostraka.storage.read_only import ReadOnlyStore
 
 _BUCKETS: Final = (b"alarm", b"auth", b"authRoles", b"authUsers", b"cluster")
-_LATER_BUCKETS: Final = (b"lease", b"members", b"members_removed")
+_LATER_BUCKETS: Final = (b"members", b"members_removed")
 
 
 class KeyspaceState:
@@ -53,6 +53,9 @@ class KeyspaceState:
         if not ranges and timestamp > 1:
             raise StorageError("the keyspace was deleted while the backup began")
         self._ranges: Final = [msgspec.msgpack.decode(row, type=OwnedRange) for _, row in ranges]
+        self._ttls: Final = {
+            int.from_bytes(name[2:], "big", signed=True): lease.decode(row).ttl for name, row in rows(b"ll", b"lm")
+        }
         self._starts: Final = [owned.start for owned in self._ranges]
         self._owners: Final = [owner_at(owned, timestamp) for owned in self._ranges]
         self._compacted: Final = max([self._compacted_in(group) for group in set(self._owners)], default=0)
@@ -61,7 +64,7 @@ class KeyspaceState:
 
     def buckets(self) -> Buckets:
         changes = merge(*[self._changes(group) for group in sorted(set(self._owners))])
-        return _buckets(self._timestamp, self._compacted, changes)
+        return _buckets(self._timestamp, self._compacted, changes, self._ttls)
 
     def _compacted_in(self, group: GroupId) -> Timestamp:
         row = self._table(group).get(b"z")
@@ -82,13 +85,17 @@ class ReceivedKeys:
     """The keys of a keyspace at a timestamp. A backup has them in the order of revisions, so a temporary file sorts."""
 
     def __init__(self, pages: Iterable[bytes], timestamp: Timestamp) -> None:
-        """`pages`: encoded lists of pairs. Raises StorageError."""
+        """`pages`: the encoded leases, and lists of pairs. Raises StorageError."""
         self._timestamp: Final = timestamp
+        self._ttls: dict[int, int] = {}
         self._file: Final = sqlite3.connect("")  # The file has no name, so it vanishes with the process.
         try:
             self._file.execute("CREATE TABLE pairs (revision INTEGER, pair BLOB)")
             for page in pages:
-                pairs = msgspec.msgpack.decode(page, type=list[KeyValue])
+                pairs = msgspec.msgpack.decode(page, type=list[KeyValue] | dict[int, LeaseState])
+                if isinstance(pairs, dict):
+                    self._ttls = {number: each.ttl for number, each in pairs.items()}
+                    continue
                 self._file.executemany(
                     "INSERT INTO pairs VALUES (?, ?)", [(each.mod_revision, encode(each)) for each in pairs]
                 )
@@ -97,7 +104,7 @@ class ReceivedKeys:
             raise StorageError(f"no temporary copy of the keys: {error}; set TMPDIR to a directory with room") from None
 
     def buckets(self) -> Buckets:
-        return _buckets(self._timestamp, self._timestamp, self._changes())
+        return _buckets(self._timestamp, self._timestamp, self._changes(), self._ttls)
 
     def _changes(self) -> Iterator[Row]:
         decode = msgspec.msgpack.Decoder(KeyValue).decode
@@ -108,7 +115,8 @@ class ReceivedKeys:
                 yield change_row(mvcc.encode_change_id(revision, sub), decode(pair))
 
 
-def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row]) -> Buckets:
+def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row], ttls: dict[int, int]) -> Buckets:
+    """`ttls`: those of the leases a moment after the timestamp."""
     meta = [(b"consistent_index", (1).to_bytes(8, "big"))]
     if compacted:  # etcd completes an unfinished compaction when it starts.
         meta.append((b"scheduledCompactRev", compacted.to_bytes(8, "big") + b"_" + bytes(8)))
@@ -116,6 +124,7 @@ def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row])
     return (
         *[(name, ()) for name in _BUCKETS],
         (b"key", paced(up_to(timestamp, compacted, changes))),
+        (b"lease", sorted([lease_row(*each) for each in ttls.items()])),
         *[(name, ()) for name in _LATER_BUCKETS],
         (b"meta", meta),
     )

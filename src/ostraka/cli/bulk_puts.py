@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final
 
+from ostraka.api import etcd
 from ostraka.cli.connection import wait_for
 from ostraka.client import AsyncTransaction, Client, Transaction
-from ostraka.errors import TooLarge
+from ostraka.errors import LeaseExists, LeaseNotFound, TooLarge
 
 BATCH_BYTES: Final = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
 PAIR_OVERHEAD_BYTES: Final = 100  # Approximate size of a pair in a request, without its key and value.
@@ -48,3 +50,21 @@ def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:
         size += added
     if batch:
         yield batch
+
+
+def put_with_leases(client: Client, ttls: dict[int, int], pairs: Iterator[Any]) -> Iterator[int]:
+    """Create leases, and put their keys one by one: locks and elections need their order.
+
+    Yields after each call how many keys it has written.
+    """
+    for lease, ttl in ttls.items():
+        with suppress(LeaseExists):
+            client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=ttl))
+        yield 0
+    for pair in pairs:
+        try:
+            client.put(pair.key, pair.value, lease=pair.lease)
+        except LeaseNotFound:  # It has expired already.
+            yield 0
+        else:
+            yield 1

@@ -9,9 +9,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import changes
+from ostraka.backup.contents import changes, lease_ttls
 from ostraka.backup.restore import stored_pair
 from ostraka.backup.users import read_users
 from ostraka.client.backup import download_backup
@@ -44,8 +43,7 @@ class SourceSnapshot:
                 yield stored_pair(change.pair, change.revision, change.is_deletion)
 
     def ttls(self) -> list[tuple[int, int]]:
-        leases = [etcd.Lease.FromString(row) for _, row in self._file.rows(b"lease")]
-        return [(each.ID, each.TTL) for each in leases]
+        return lease_ttls(self._file)
 
     def users(self) -> SetUsers:
         auth, roles, users = [list(self._file.rows(name)) for name in (b"auth", b"authRoles", b"authUsers")]

@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,13 +25,13 @@ from ostraka.backup.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
 from ostraka.cli.backup.progress import Progress, in_changes, in_keys, report
 from ostraka.cli.backup.verifying import VerifiedBackup
-from ostraka.cli.bulk_puts import put_all
+from ostraka.cli.bulk_puts import put_all, put_with_leases
 from ostraka.cli.commands.admin.bucket_backup import LIST, create_bucket, put_values
 from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
-from ostraka.errors import ConfigurationError, LeaseNotFound, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
 from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
@@ -147,13 +146,9 @@ class Restore:
                 self._load_leases(client, part.leases, file, progress)
 
     def _load_leases(self, client: Client, ttls: dict[int, int], file: BboltFile, progress: Progress) -> None:
-        """Create a keyspace's leases, and put their keys one by one: locks and elections need their order."""
-        for lease, ttl in self._confirmed(ttls.items()):
-            client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=ttl))
-        for pair in self._confirmed(by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls)):
-            with suppress(LeaseNotFound):  # It has expired already.
-                client.put(pair.key, pair.value, lease=pair.lease)
-            progress.advance(1)
+        leased = by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls)
+        for count in self._confirmed(put_with_leases(client, ttls, leased)):
+            progress.advance(count)
 
     def _load_bucket(self, part: Part, path: Path, progress: Progress) -> None:
         settings, pairs = bucket_file.read(path)

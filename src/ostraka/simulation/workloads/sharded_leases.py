@@ -119,7 +119,7 @@ class ShardedLeases(ShardedWorkload):
 
     def at_rest(self) -> bool:
         """True if all leases have ended, too."""
-        keyspaces = filter(None, map(self._keyspace, self._world.nodes))
+        keyspaces = filter(None, map(self._keyspace, self._world.all_nodes))
         ledgers = [each.groups[each.keyspace.ledger] for each in keyspaces if each.is_leader]
         return super().at_rest() and bool(ledgers) and not any(each.query(ReadLeases(None)) for each in ledgers)
 

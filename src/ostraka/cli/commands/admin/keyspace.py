@@ -5,15 +5,16 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.backup.contents import newest_pairs, open_backup, summary
+from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.contents import by_creation, lease_ttls, newest_pairs, open_backup, summary
 from ostraka.backup.revisions import next_revision
-from ostraka.cli.bulk_puts import put_all
+from ostraka.cli.bulk_puts import put_all, put_with_leases
 from ostraka.cli.command_table import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
@@ -151,7 +152,7 @@ def restore(arguments: Sequence[str]) -> int:
     parser = command_parser(
         "keyspace restore",
         "Put all keys of a backup into a keyspace without keys. The backup may be one of a keyspace, of a cluster, or "
-        "of etcd. The keys get new revisions, and lose their leases.",
+        "of etcd. The keys get new revisions, and the leases their full time to live.",
     )
     parser.add_argument("keyspace", metavar="NAME", help="an existing sharded keyspace")
     parser.add_argument("file", type=Path, help="made by ostraka snapshot save, or etcdctl snapshot save")
@@ -162,7 +163,7 @@ def restore(arguments: Sequence[str]) -> int:
         with open_client(options) as client:
             _require_empty(client, options.keyspace)
             _raise_revision(client, options.keyspace, next_revision(revision))
-            count = _put_all(client, options.keyspace, newest_pairs(file))
+            count = _put_all(client, options.keyspace, file)
     except OSError as error:
         print(f"ostraka keyspace restore: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
@@ -188,13 +189,19 @@ def _raise_revision(client: Client, name: str, revision: int) -> None:
         )
 
 
-def _put_all(client: Client, name: str, pairs: Iterator[Any]) -> int:
-    """Put all pairs in several transactions. Returns their number. Raises OutcomeUnknown if only a part was written."""
-    count = 0
+def _put_all(client: Client, name: str, file: BboltFile) -> int:
+    """Put all keys in several transactions. Returns their number. Raises OutcomeUnknown if only a part was written."""
+    count, ttls = 0, dict(lease_ttls(file))
     try:
         # Of two restores at the same time, only one may begin.
-        for written in put_all(client, pairs, lambda t: _require_empty(t, name)):
+        for written in put_all(
+            client, (pair for pair in newest_pairs(file) if not pair.lease), lambda t: _require_empty(t, name)
+        ):
             count += written
+        if ttls:
+            leased = by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls)
+            for written in put_with_leases(client, ttls, leased):
+                count += written
     except OstrakaError as error:
         if not count:
             raise

@@ -18,7 +18,19 @@ from ostraka.transport.http2.errors import Status
 from tests.sharding.local_keyspace import KEYSPACE
 
 from .sharded import ORDERS
-from .test_sharded_keyspaces import COMMIT, COMPACT, DELETE, DENIED, PUT, RANGE, REQUEST_ID, REVOKE, TXN, grant_orders
+from .test_sharded_keyspaces import (
+    COMMIT,
+    COMPACT,
+    DELETE,
+    DENIED,
+    PUT,
+    RANGE,
+    REQUEST_ID,
+    REVOKE,
+    TXN,
+    WATCH,
+    grant_orders,
+)
 from .test_sharded_keyspaces import users as users
 from .test_sharded_keyspaces import world as world
 
@@ -147,3 +159,11 @@ def test_the_hash_of_a_revision_covers_all_groups_and_never_changes(world):
     found = ask(world, HASH + "KV", revision=4)
     assert len({*hashes.values()}) == 4 and (found.hash, found.compact_revision) == (hashes[4], 4)
     assert "compacted" in ask(world, HASH + "KV", revision=3)[1] and "future" in ask(world, HASH + "KV", revision=9)[1]
+
+
+def test_a_watch_that_requires_a_leader_can_begin_during_a_short_election_of_the_default_group(world):
+    world.group.leader = 0
+    assert world.stream(WATCH, hasleader="true", **ORDERS).outcome is None
+    assert "no leader" in world.stream(WATCH, hasleader="true").outcome.message
+    world.member.has_leader = False
+    assert "no leader" in world.stream(WATCH, hasleader="true", **ORDERS).outcome.message

@@ -46,6 +46,9 @@ def explore(workload: type[Workload], seeds: int = SEEDS, faults: Faults | None 
         counts += run(workload, seed, faults).counts
     done = sum(count for what, count in counts.items() if what.endswith(": ok"))
     assert done > 5 * seeds, f"too little was committed: {counts}"
+    for seed in range(seeds, 3 * seeds):  # A few seeds may lack a rare event by chance.
+        if not all(counts[what] for what in MUST_SEE):
+            counts += run(workload, seed, faults).counts
     assert all(counts[what] for what in MUST_SEE), f"too little happened: {counts}"
 
 

@@ -541,22 +541,16 @@ class Coordinator:
 
         Returns the commit's `Outcome`, or the reply that is the reason why it was not executed.
         """
-        if self._cautious:  # Ask first without locks, so that a refused attempt blocks no other one.
-            self._cautious -= 1
-            for group, command in commands:
-                reply = yield Ask(group, command)
-                if isinstance(reply, Changed | Busy):
-                    self._cautious = CAUTIOUS_ATTEMPTS
-                if isinstance(reply, Changed):
-                    return reply
-                if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.
-                    yield from wait_for_holder(self.ledger, group, reply, None)
-                    return reply
+        if self._cautious:
+            expected = yield from self._expected_refusal(commands)
+            if expected is not None:
+                return expected
         # The ledger gets its `Prepare` together with the `Decide`, after all other groups.
         own = next((command for group, command in commands if group == self.ledger), None)
         if own is not None:
             commands = [each for each in commands if each[0] != self.ledger]
         refusals: list[Reply] = []
+        replies: list[Reply | Exception]
         if len(commands) == 1:  # Without locks in other groups, waiting for a lock can't cause a deadlock.
             replies = [(yield from self._lock(txn, first_start, *commands[0]))]
         elif commands:
@@ -573,10 +567,10 @@ class Coordinator:
             if own is None:
                 return (yield from self._decide(decide))
             yield from self.end_reservation(request)
-            reply = yield from self._decide(decide, own=own)
-            if isinstance(reply, Busy):
-                yield from wait_for_holder(self.ledger, self.ledger, reply, (first_start, txn))
-            return reply
+            decided = yield from self._decide(decide, own=own)
+            if isinstance(decided, Busy):
+                yield from wait_for_holder(self.ledger, self.ledger, decided, (first_start, txn))
+            return decided
         self._cautious = CAUTIOUS_ATTEMPTS
         yield from self._end(txn, ABORTED, locked)
         blocked: tuple[GroupId, Busy] | None = None
@@ -590,6 +584,20 @@ class Coordinator:
         assert blocked is not None, f"{txn} was refused without a reason"
         yield from wait_for_holder(self.ledger, *blocked, (first_start, txn))
         return blocked[1]
+
+    def _expected_refusal(self, commands: Sequence[tuple[GroupId, Prepare]]) -> Work[Reply | None]:
+        """Ask the groups without locks if they would refuse an attempt, so that it blocks no other one."""
+        self._cautious -= 1
+        for group, command in commands:
+            reply = yield Ask(group, command)
+            if isinstance(reply, Changed | Busy):
+                self._cautious = CAUTIOUS_ATTEMPTS
+            if isinstance(reply, Changed):
+                return reply
+            if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.
+                yield from wait_for_holder(self.ledger, group, reply, None)
+                return reply
+        return None
 
     def _lock(
         self,

@@ -10,8 +10,10 @@ from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.model.requests import Request
 from ostraka.server.kv.default import DELETION_CHECK_INTERVAL
+from ostraka.server.services.locks import election
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.key_count import KeyCount
+from ostraka.translation.elections import OBSERVE
 from ostraka.translation.refusals import TIMED_OUT
 from tests.database.test_deletions import use_small_steps
 
@@ -111,3 +113,14 @@ def test_a_lock_is_free_as_soon_as_its_key_is_hidden(world):
     assert first and not second
     do(world, c.LeaseRevoke(1))
     assert world.group.query(c.ListDeletions()) and second[0].status == 0
+
+
+def test_a_slow_observer_learns_that_the_key_of_the_leader_is_hidden(world, monkeypatch):
+    do(world, c.LeaseGrant(1, 60), c.Put(b"a", b"", 1), c.Put(b"n/1", b"old", 1), c.Put(b"n/2", b"new"))
+    stream = world.stream(OBSERVE, METHODS[OBSERVE].request(name=b"n"))
+    world.settle()
+    with monkeypatch.context() as slow:
+        slow.setattr(election, "MAX_UNREAD_BYTES", -1)
+        do(world, c.LeaseRevoke(1))
+    do(world, c.Put(b"n/3", b"later"))
+    assert [each.kv.value for each in stream.heard] == [b"old", b"new"]

@@ -200,7 +200,8 @@ class Observer:
             self.read_leader()
 
     def read_leader(self) -> None:
-        """Read the present leader, and send it."""
+        """Read the present leader, and send it. A slow client gets it when it has read the earlier ones."""
+        self._must_read = True
         if self._ended or self._name is None or self.call.unsent > MAX_UNREAD_BYTES:
             return
         self._read(self._name)

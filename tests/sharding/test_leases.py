@@ -7,7 +7,7 @@ import pytest
 from ostraka.database import error_messages
 from ostraka.database.commands import Compare, DeleteRange, LeaseGrant, LeaseTimeToLive, Put, PutDone, Range, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
-from ostraka.errors import LeaseNotFound
+from ostraka.errors import Conflict, LeaseNotFound
 from ostraka.model.ids import SECOND
 from ostraka.sharding import leases
 from ostraka.sharding.commands import (
@@ -214,3 +214,13 @@ def test_a_session_repeats_the_first_result_also_if_that_has_written_nothing(key
     assert run(keyspace.coordinator.read(Range(b"a", b"\0"))).kvs == before
     assert isinstance(run(execute(Put(b"b"), SessionRequest(client, 2, 1))), PutDone)
     assert run(execute(command, request)) == error_messages.REPLY_DISCARDED
+
+
+def test_a_commit_that_missed_its_lease_is_not_executed_by_a_late_attempt(keyspace):
+    start, writes = keyspace.run(keyspace.coordinator.snapshot()).timestamp, (Write(b"b", Leased(b"", 8), 0),)
+    with pytest.raises(LeaseNotFound):
+        keyspace.run(keyspace.coordinator.commit(start, (), writes, b"request"))
+    keyspace.run(keyspace.coordinator.leases.grant(LeaseGrant(8, 3)))
+    with pytest.raises(Conflict):
+        keyspace.run(keyspace.coordinator.commit(start, (), writes, b"request"))
+    assert "b" not in values(keyspace)

@@ -326,7 +326,12 @@ class Coordinator:
                 # Without reads, each call chooses its own start. So an earlier call may still commit at another one.
                 if start:
                     raise conflict
+            except LeaseNotFound as missing:
+                if not start:
+                    raise missing
+                break  # An earlier call could still commit, once a lease with this id is granted.
             snapshot = yield from fresh_snapshot(self.ledger)
+        return (yield from self._earlier_result(request, start, min(first_start or start, start), LEASE_NOT_FOUND))
 
     def _commit_at(
         self,
@@ -469,6 +474,8 @@ class Coordinator:
                 "the transaction may have been executed: it began so long ago that the cluster has forgotten its "
                 "outcome; read the data to find out"
             )
+        if reply == LEASE_NOT_FOUND:
+            raise LeaseNotFound(LEASE_NOT_FOUND.message)
         if isinstance(reply, Changed):
             key = reply.range.start[:64]
             what = f"the key {key!r}" if is_final else f"a key from {key!r} on"

@@ -9,8 +9,10 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database.commands import VERSION_11
+from ostraka.errors import TimedOut
 from ostraka.model.ids import SECOND
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.sharding import leases
 from ostraka.sharding.groups import shard
 from ostraka.translation.elections import CAMPAIGN, LEADER, OBSERVE
 from ostraka.translation.locks import LOCK, UNLOCK
@@ -167,3 +169,42 @@ def test_a_watch_that_requires_a_leader_can_begin_during_a_short_election_of_the
     assert "no leader" in world.stream(WATCH, hasleader="true").outcome.message
     world.member.has_leader = False
     assert "no leader" in world.stream(WATCH, hasleader="true", **ORDERS).outcome.message
+
+
+def test_a_stream_renews_a_permitted_lease_without_the_data_groups_until_roles_change(world, users, monkeypatch):
+    def unreachable(*_):
+        raise TimedOut("a data group has no majority")
+
+    def renew():
+        stream.call.send(etcd.LeaseKeepAliveRequest(ID=7).SerializeToString())
+        wait(world)
+
+    root, ann = users
+    grant_orders(world, b"a", b"b", root)
+    grant_orders(world, b"k", b"l", root)
+    ask(world, LEASE + "Grant", ann, ID=7, TTL=9)
+    ask(world, PUT, ann, key=b"k", lease=7)
+    stream = world.stream(LEASE + "KeepAlive", token=ann, **ORDERS)
+    renew()
+    with monkeypatch.context() as outage:
+        outage.setattr(leases, "wait_for_versions", unreachable)
+        renew()
+    ask(world, REVOKE, root, role="ab", key=b"k", range_end=b"l")
+    renew()
+    assert [each.TTL for each in stream.heard] == [9, 9] and stream.outcome.message == DENIED[1]
+
+
+def test_a_streamed_range_ends_with_its_permission(world, users, monkeypatch):
+    monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1)
+    root, ann = users
+    grant_orders(world, b"k", b"l", root)
+    ask(world, TXN, ann, success=[{"request_put": {"key": b"k%d" % number}} for number in range(50)])
+    stream = world.stream(RANGE + "Stream", etcd.RangeRequest(key=b"k", range_end=b"l"), token=ann, **ORDERS)
+    stream.call.half_close()
+    while not stream.heard:
+        world.settle()
+    ask(world, REVOKE, root, role="ab", key=b"k", range_end=b"l")
+    assert stream.outcome is None or stream.outcome.status
+    while stream.outcome is None:
+        world.settle()
+    assert stream.outcome.message == DENIED[1]

@@ -26,6 +26,8 @@ def stream_pages(rpc: Rpc, packer: Packer, query: Range, revision: int) -> Steps
     wanted, count = query.limit if query.limit > 0 else UNLIMITED_ROWS, 0
     while True:
         page = yield from _page(rpc, start, end, max(query.revision, 0) or revision)
+        if refusal := rpc.member.access.command_refusal(rpc.call, query, rpc.sharded.keyspace.name):
+            return refusal  # The user has lost the permission since the call began.
         pairs = [replace(each, value=b"") if query.keys_only else each for each in page.kvs[: max(wanted - count, 0)]]
         start, count = page.next, count + page.count
         if not start:

@@ -43,6 +43,8 @@ from ostraka.transport.http2.errors import Status
 PATH: Final = "/etcdserverpb.Lease/"
 MAX_PENDING_KEEP_ALIVES: Final = 1000
 """Maximum number of unanswered keep-alives of one stream. At this number, the server stops reading the stream."""
+MAX_PERMITTED_LEASES: Final = 10_000
+"""Maximum number of leases whose permission one stream remembers. Above it, all are checked again."""
 MAX_UNREAD_BYTES: Final = 64 << 10
 """Maximum unread bytes of one stream. Above it, the server stops reading the stream."""
 
@@ -125,6 +127,9 @@ class KeepAlives:
         self._service: Final = service
         self._member: Final = service.member
         self._call: Final = rpc.call
+        # The version of users and roles at which each lease of a sharded keyspace was permitted. The check asks all
+        # data groups. If each renewal repeated it, an outage of one group would end the leases in all others.
+        self._permitted: Final[dict[LeaseId, int]] = {}
         self._pending = 0
         self._half_closed = False
         self._ended = False
@@ -140,11 +145,11 @@ class KeepAlives:
             self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
             return
         self._pending += 1
-        if keyspace is None:
-            self._renew(ask.ID, None, None)
+        if keyspace is None or self._permitted.get(ask.ID) == access.state.version:
+            self._renew(ask.ID)
         else:
             checking = using_leases(self.rpc, caller_of(self.rpc), (ask.ID,), None)
-            keyspace.run(checking, partial(self._renew, ask.ID), self._call.abort)
+            keyspace.run(checking, partial(self._checked, ask.ID, access.state.version), self._call.abort)
         if self._is_full():
             self._call.pause()
 
@@ -169,13 +174,19 @@ class KeepAlives:
             refuse(self._call, self._service.keep_alives, refusal)
             self._close()
 
-    def _renew(self, lease: LeaseId, refused: Failure | None, error: OstrakaError | None) -> None:
+    def _checked(self, lease: LeaseId, version: int, refused: Failure | None, error: OstrakaError | None) -> None:
         if error is not None:
             self.end(self._member.refusal(error))
         elif refused is not None:
             self.end((refused.code, refused.message))
         else:
-            self._renewals.renew(lease, self._call.guarded(self._renewed))
+            if len(self._permitted) >= MAX_PERMITTED_LEASES:
+                self._permitted.clear()
+            self._permitted[lease] = version
+            self._renew(lease)
+
+    def _renew(self, lease: LeaseId) -> None:
+        self._renewals.renew(lease, self._call.guarded(self._renewed))
 
     def _renewed(self, lease: LeaseId, revision: int, ttl: int, error: OstrakaError | None) -> None:
         self._pending -= 1
@@ -184,6 +195,8 @@ class KeepAlives:
         if error is not None:
             self.end(self._member.refusal(error))
             return
+        if not ttl:  # Another user may grant a lease with this id.
+            self._permitted.pop(lease, None)
         packed = b"\x10" + varint(lease) if lease else b""
         self._call.send(packer_of(self.rpc).header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
         self._go_on()

@@ -163,7 +163,12 @@ def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated
     for _ in range(10):
         if (code := new.run(f"backup restore {old.backup} {ROOT}")) != 3:
             break
-        for line in ("put key 3", "mirror failover --source-is-down", f"backup save {new.directory}/partial"):
+        for line in (
+            "put key 3",
+            "get key",
+            "mirror failover --source-is-down",
+            f"backup save {new.directory}/partial",
+        ):
             assert new.run(f"{line} {ROOT}") == 1
         with pytest.raises(Refused, match="backup restore"):
             new.notes.add("x")

@@ -8,7 +8,7 @@ import re
 import shlex
 import shutil
 import ssl
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, suppress
 from pathlib import Path
 from random import Random
 
@@ -21,7 +21,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import Endpoints
 from ostraka.client.connections.login import Login
 from ostraka.database.commands import KeyValue
-from ostraka.database.mirror.actions import Append, Phase, Switch
+from ostraka.database.mirror.actions import Append, FailOver, Load, Phase, Switch
 from ostraka.errors import (
     Compacted,
     Conflict,
@@ -197,6 +197,51 @@ async def test_a_compaction_during_the_load_needs_no_second_snapshot(tmp_path, m
         assert (await site.new.get("k")).version == 3
 
 
+async def test_a_mirror_serves_no_keys_and_no_backup_until_its_load_has_ended(tmp_path, capsys):
+    async with Site(tmp_path) as site:
+        for key in "ab":
+            await site.old.put(key, "1")
+        await (copier := site.copier()).claim()
+        await copier.target.send(Load([KeyValue(b"a", 2, 2, 1, b"1")], 0))
+        points = [etcd.RangeRequest(key=b"b", serializable=each) for each in (False, *[True] * 20)]
+        reads = [("Range", each) for each in (*points, etcd.RangeRequest(key=b"a", range_end=b"z"))]
+        reads.append(("Txn", etcd.TxnRequest(compare=[etcd.Compare(key=b"b")])))
+        for _ in range(2):  # The second time, point reads may be answered as a batch.
+            calls = [site.new.call(f"/etcdserverpb.KV/{name}", request) for name, request in reads]
+            assert all("only a part" in str(each) for each in await asyncio.gather(*calls, return_exceptions=True))
+        save = ["snapshot", "save", str(tmp_path / "file"), "--timeout", "30", "--endpoints", *site.mirror.endpoints]
+        assert await asyncio.to_thread(main, save) == 1 and "only a part" in capsys.readouterr().err
+        await site.equal(site.follow())
+
+
+async def test_a_restored_source_does_not_delete_the_newer_keys_of_its_standby(tmp_path):
+    async with Site(tmp_path, SERVE) as site:
+        backup = [str(tmp_path / "backup"), "--timeout", "30", "--endpoints", *site.source.endpoints]
+        assert await asyncio.to_thread(main, ["backup", "save", *backup]) == 0
+        await site.old.put("newer", "1")
+        await site.equal(follower := site.follow())
+        await stop(follower)
+        site.source.nodes[0].kill()
+        shutil.rmtree(site.source.nodes[0].data)
+        site.source.start()  # It has the same id.
+        assert await asyncio.to_thread(main, ["backup", "restore", *backup]) == 0
+        with pytest.raises(NotExecuted, match="history differs"):
+            await Switchover(site.copier(), 30).run()
+        assert await site.new.get("newer")
+
+
+async def test_an_open_mirror_is_no_success_for_another_source_or_one_that_writes(tmp_path):
+    async with Site(tmp_path) as site:
+        await site.equal(follower := site.follow())
+        await site.copier().target.begin(FailOver(100))
+        await follower
+        with pytest.raises(Refused, match="both accept writes"):
+            await Switchover(site.copier(), 30).run()
+        for command in (Copier.follow, lambda copier: Switchover(copier, 30).run()):
+            with pytest.raises(Refused, match="leads to the cluster"):
+                await command(site.copier(site.mirror.endpoints))
+
+
 async def never(*_):
     await asyncio.Future()
 
@@ -318,6 +363,10 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
         copier = MemberProcess("copier", choose_addresses(1)[0], tmp_path)
         started.callback(copier.kill)
 
+        def is_copied():
+            with suppress(Refused):  # It still loads.
+                return standby.get("k") == new.get("k")
+
         def lag():
             capsys.readouterr()
             assert main([*status, "-o", "json"]) == 0
@@ -335,7 +384,7 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
         copier.launch([*SERVE[:-1], *stand_by])
         for value in ("first", "second"):
             new.put("k", value)
-            until(lambda: standby.get("k") == new.get("k"), "the standby follows")
+            until(is_copied, "the standby follows")
         copier.kill()
         assert "not copied: orders" in copier.output()
         lost = new.put("k", "lost").revision

@@ -71,6 +71,8 @@ VERSION: Final = "ostraka-version"
 
 MIRROR_STATUS: Final = "/ostraka.v1.Mirror/Status"
 MIRROR_STEP: Final = "/ostraka.v1.Mirror/Step"
+COPIER: Final = "ostraka-copier"
+"""The metadata with which a copier reads a mirror that still loads."""
 
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"
 SIGNED_WATCH: Final = "/ostraka.v1.Signed/Watch"

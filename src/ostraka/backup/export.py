@@ -30,6 +30,8 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import KeyValue
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
+from ostraka.database.mirror.actions import Phase
+from ostraka.database.mirror.steps import STILL_LOADING, stored_state
 from ostraka.database.rows.table import MvccTable
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.errors import StorageError
@@ -63,7 +65,9 @@ def read_state(directory: Path) -> MemberState:
 
 
 def backup(state: MemberState) -> Iterator[bytes]:
-    """The content of the backup, in pieces."""
+    """The content of the backup, in pieces. Raises StorageError."""
+    if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
+        raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
     return with_digest(lambda: _buckets(state))
 
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Iterable
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
+from ostraka.api.services import COPIER, MIRROR_STATUS, MIRROR_STEP
 from ostraka.backup.restore import stored_pair
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.login import Tokens
@@ -49,7 +49,7 @@ class Side:
         return self._checked(await self.calls.unary(path, request, writes=False))
 
     async def range(self, key: bytes = FIRST_KEY, timeout: float | None = None, **fields: Any) -> Any:
-        metadata = UNCOUNTED if "limit" in fields else ()
+        metadata = [(COPIER, "1"), *(UNCOUNTED if "limit" in fields else ())]
         request = etcd.RangeRequest(key=key, **fields)
         return self._checked(await self.calls.unary(RANGE, request, timeout, writes=False, metadata=metadata))
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import aclosing, closing
 from typing import Any, Final
 
+from ostraka.backup.revisions import DEFAULT_BUMP
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.watch import ResponseStream
 from ostraka.database.mirror.actions import OPEN, Append, Claim, CompactHistory, Phase, ReportLag
@@ -28,6 +29,7 @@ TAKEOVER_POLLS = 5  # Polls without a step of the present copier, after which a 
 STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the watch is created again.
 COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its keys.
 MAX_LAG_SAMPLES: Final = 3600
+RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
 _EPOCH_BITS: Final = 32
 
 Work = Coroutine[Any, Any, None]
@@ -51,8 +53,10 @@ class Copier:
 
     async def follow(self) -> None:
         """Follow the source until the mirror is opened. Wait while another copier works, or a cluster is down."""
-        if (await self.target.read_status()).phase not in OPEN:
-            await self.source.read_revision()  # At the start, an error more likely means a wrong endpoint.
+        if (await self.target.read_status()).phase in OPEN:
+            await self.require_stopped_source()
+            return
+        await self.source.read_revision()  # At the start, an error more likely means a wrong endpoint.
         while True:
             try:
                 if not await self._wait_for_turn():
@@ -64,6 +68,20 @@ class Copier:
                     raise
                 self.report(f"interrupted, and will try again: {error}")
                 await asyncio.sleep(POLL_INTERVAL)
+
+    async def require_stopped_source(self) -> None:
+        """Raise Refused unless the open mirror has replaced this source. A source that is shut down can't be asked."""
+        self.source.cluster = self.target.status.source
+        try:
+            await self.source.read_revision()
+            is_stopped = await self.source.alarms()
+        except OstrakaError as error:
+            if not is_temporary(error):
+                raise Refused(f"the cluster at --endpoints accepts writes, and copies no source: {error}") from None
+            self.report(f"the mirror is open already, and the source does not answer: {error}")
+            return
+        if not is_stopped:
+            raise Refused("the mirror is open already, and it and the source both accept writes: shut one of them down")
 
     async def _wait_for_turn(self) -> bool:
         """Wait until no other copier makes steps. False: the mirror is open."""
@@ -132,7 +150,9 @@ class Copier:
     async def _needs_snapshot(self) -> bool:
         """True if the source lacks the next changes. Raises Refused if it had other keys at the mirror's revision."""
         source, target = self.source, self.target
-        if await source.read_revision() < target.revision:
+        ahead = await source.read_revision() - target.revision
+        # To the keys, a restore looks like deletions and a compaction. Copying it would destroy their last copy.
+        if ahead < 0 or (ahead >= RESTORE_GAP and target.status.phase != Phase.LOADING):
             raise snapshots.other_history()
         if target.status.phase == Phase.LOADING or await source.is_compacted(target.revision):
             return True

@@ -40,6 +40,7 @@ class Switchover:
         """Switch, unless the mirror is open. Raises NotExecuted, or OutcomeUnknown if the source may stay stopped."""
         copier = self._copier
         if (await self._target.read_status()).phase in OPEN:
+            await copier.require_stopped_source()
             return
         try:
             await copier.claim()
@@ -47,7 +48,8 @@ class Switchover:
         except BaseException as error:
             if self._stopped_at is None or await self._undo():
                 if isinstance(error, OstrakaError):
-                    raise NotExecuted(f"the switch was not made, and clients can stay at the source: {error}") from None
+                    # It says nothing about the source, which another switch may have stopped.
+                    raise NotExecuted(f"this switch was not made: {error}") from None
                 raise
         assert self._stopped_at is not None, "the mirror is opened only after the alarm"
         copier.report(f"writes were stopped for {time.monotonic() - self._stopped_at:.2f} s")

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import MIRROR_STATUS, VERSION
+from ostraka.api.services import VERSION
 from ostraka.backup.whole.locations import Location
 from ostraka.backup.whole.manifest import FORMAT, MANIFEST, PART_FILE, Manifest, Part, size_and_digest
 from ostraka.cli.backup.progress import Progress, in_keys, report
@@ -24,7 +24,6 @@ from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
 from ostraka.client.backup import download_backup
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
-from ostraka.database.mirror.actions import Phase
 from ostraka.errors import NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
 from ostraka.mirror.clusters import Source
@@ -73,7 +72,7 @@ def _delete_parts(location: Location, is_unused: Callable[[str], bool]) -> None:
 
 
 def _usable_endpoint(options: argparse.Namespace) -> str:
-    """The first endpoint that runs this version, and reaches a majority."""
+    """The first endpoint that runs this version, reaches a majority, and has all data."""
     failures = []
     for endpoint in options.endpoints:
         with open_client(options, [endpoint]) as client:
@@ -90,8 +89,6 @@ def _usable_endpoint(options: argparse.Namespace) -> str:
 
 def _parts(options: argparse.Namespace, client: Client, prefix: str) -> Iterator[tuple[Part, Callable[[Path], object]]]:
     """Each part, with the function that writes its file. A part gets its settings after that."""
-    if client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).phase == Phase.LOADING:
-        raise Refused("this cluster has only a part of its data: let its restore or mirror finish")
     keyspaces = client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces
     buckets = client.call(LIST, etcd.BucketListRequest()).buckets
     yield Part("default", "default", f"{prefix}default.db"), partial(_download, client)

@@ -35,7 +35,7 @@ from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import CLOSED, OPEN, Action, MirrorState, Phase
 from ostraka.database.state import DatabaseState
 from ostraka.model.ids import ClusterTime
-from ostraka.model.machine import Change
+from ostraka.model.machine import Change, TableView
 
 _STATE_KEY: Final = b"ps"
 _PARTS: Final = b"pp"
@@ -56,6 +56,9 @@ OTHER_HISTORY: Final = _refusal(
     "one with `ostraka mirror failover`"
 )
 INCOMPLETE: Final = _refusal("the mirror has only a part of the keys: let `ostraka mirror follow` load the others")
+STILL_LOADING: Final = _refusal(
+    "this cluster has only a part of its data: let `ostraka backup restore` or `ostraka mirror follow` load the rest"
+)
 NOT_SWITCHED: Final = _refusal("the mirror is not open yet: run `ostraka mirror switch` first")
 ACTION_TOO_LARGE: Final = _refusal(
     f"a mirror copies revisions of at most {actions.MAX_ACTION_BYTES >> 20} MiB: compact the source, and start a new "
@@ -82,6 +85,12 @@ def is_write(command: Command) -> bool:
     return not isinstance(command, Range | LeaseTimeToLive | MirrorStep)
 
 
+def stored_state(table: TableView) -> MirrorState:
+    """The progress of the mirror that has this table."""
+    row = table.get(_STATE_KEY)
+    return MirrorState() if row is None else msgspec.msgpack.decode(row, type=MirrorState)
+
+
 class MirrorSteps:
     """The part of a database that a copier changes."""
 
@@ -90,8 +99,7 @@ class MirrorSteps:
         self._database: Final = database
         self._leases: Final = leases
         self._auth: Final = auth
-        row = table.get(_STATE_KEY)
-        self.state: Final = MirrorState() if row is None else msgspec.msgpack.decode(row, type=MirrorState)
+        self.state: Final = stored_state(table.table)
 
     @property
     def is_closed(self) -> bool:

@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.database.mvcc import decode_pair
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
@@ -174,6 +175,8 @@ class DefaultKV(KeyspaceKV):
                 call.reply_trailers = self._levels.present_trailers
             if member.access.enabled and (refusal := member.access.read_refusal(call, key)) is not None:
                 rpc.refuse(refusal)
+            elif self._levels.is_incomplete(call.head):
+                answer(rpc, STILL_LOADING)
             elif place >= len(rows):
                 self._ranges.answer(rpc, Range(key))
             elif (row := rows[place]) is None:
@@ -195,6 +198,7 @@ class DefaultKV(KeyspaceKV):
         if (
             member.access.enabled
             or member.unread.total
+            or self._levels.is_incomplete(head)
             or member.admission_refusal(head, ServedBy.LEARNERS) is not None
             or not self._levels.is_recent(level, True)
         ):

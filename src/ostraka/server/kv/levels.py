@@ -12,7 +12,10 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, Final
 
+from ostraka.api.services import COPIER
 from ostraka.database.commands import Range, ReadCurrent, Txn
+from ostraka.database.mirror.actions import MirrorState, Phase, ReadMirror
+from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.model.consistency import (
     SESSION,
     STALENESS,
@@ -23,12 +26,13 @@ from ostraka.model.consistency import (
 from ostraka.model.durations import upper_bound
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, LeveledReads
+from ostraka.server.auth.access import refusal_of
 from ostraka.server.kv.keyspace import ReadBatches
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.steps import Result, Steps, Wait
 from ostraka.server.tasks.member_lifecycle import membership_view
-from ostraka.transport.http2.headers import metadata_block
+from ostraka.transport.http2.headers import RequestHead, metadata_block
 from ostraka.transport.http2.server import ServerCall
 
 TRAILERS_LIFETIME: Final[Duration] = MILLISECOND
@@ -37,6 +41,7 @@ AGE_MARGIN: Final[Duration] = 2 * TRAILERS_LIFETIME
 """Added to the age in replies. So it is a maximum for all replies that reuse the trailers, also if clocks drift."""
 
 _CURRENT_REVISION: Final = ReadCurrent([])
+_LOADING: Final = Phase.LOADING
 
 
 def read_served_by(rpc: Rpc) -> ServedBy:
@@ -63,6 +68,15 @@ class Levels:
         self._encoded = b""  # The last result of `present_trailers`, with its state, and the end of its validity.
         self._encoded_for: object = None
         self._encoded_until: Instant = 0
+        self._mirror: MirrorState = member.group.query(ReadMirror())
+        member.group.on_installed.append(self._installed)
+
+    def _installed(self) -> None:
+        self._mirror = self.member.query(ReadMirror()) or self._mirror
+
+    def is_incomplete(self, head: RequestHead) -> bool:
+        """True if a read must be refused at any level: during a load, keys would seem deleted, or have old values."""
+        return self._mirror.phase is _LOADING and COPIER not in head.metadata
 
     def is_recent(self, level: ReadLevel | None, serializable: bool) -> bool:
         """True if a read need not wait."""
@@ -88,6 +102,9 @@ class Levels:
         return None
 
     def _read(self, rpc: Rpc, read: Callable[[Rpc, Any], None], query: Range | Txn) -> None:
+        if self.is_incomplete(rpc.call.head):
+            rpc.refuse(refusal_of(STILL_LOADING))
+            return
         if rpc.level is not None:
             # A long read may show the state of this moment, so the age in its reply is counted from here.
             rpc.call.reply_trailers = partial(self._trailers, self.member.group.read_waiters.current_at)

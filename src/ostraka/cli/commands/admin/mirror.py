@@ -36,7 +36,8 @@ _PHASES: Final = {
     Phase.SWITCHED: "switched: the mirror accepts writes, at revision {revision}. Move the clients, shut the source "
     "down, and run `ostraka mirror finish`",
     Phase.FINISHED: "finished: this is an ordinary cluster, at revision {revision}",
-    Phase.FAILED_OVER: "failed over: this is an ordinary cluster, at revision {revision}. Never start its source again",
+    Phase.FAILED_OVER: "failed over, or restored: this is an ordinary cluster, at revision {revision}. After a "
+    "failover, never start its source again",
 }
 
 

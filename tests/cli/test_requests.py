@@ -222,4 +222,4 @@ def test_an_import_with_a_wrong_line_writes_nothing(run, tmp_path, line, cause):
 def test_an_import_that_fails_later_says_what_it_has_written(run, tmp_path):
     (tmp_path / "file").write_text('{"key": "a", "value": ""}\n' + json.dumps({"key": "b", "value": "v" * 1_600_000}))
     code, shown = run("import", str(tmp_path / "file"))
-    assert code == 3 and "too large" in shown and "1 keys were imported before" in shown
+    assert code == 3 and "too large" in shown and "1 keys were imported before" in shown and "key b'b'" in shown

@@ -259,7 +259,7 @@ def switch_with(copier, fault, max_pause=30):
 
 
 @pytest.mark.parametrize("command", [ETCD, SERVE], ids=["etcd", "ostraka"])
-async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tmp_path, command):
+async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tmp_path, command, capsys):
     async def only_the_source_writes():
         await site.old.put("k", "v")
         with pytest.raises(Refused, match="is a mirror"):
@@ -312,6 +312,8 @@ async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tm
         await site.equal()
         await site.new.put("k", "v")
         assert len(await source.alarms()) == 1
+        await asyncio.to_thread(main, ["doctor", "--timeout", "30", "--endpoints", *site.source.endpoints])
+        assert "keep the alarm" in " ".join(capsys.readouterr().out.split())
 
 
 async def test_a_switch_finds_a_wrong_value_before_and_during_the_pause(tmp_path):

@@ -6,6 +6,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.client.connections.login import NEED_ROOT
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.commands import (
     Failure,
@@ -92,6 +93,11 @@ def test_no_method_is_open_without_a_caller(world):
             said = refused(world, path, method.request(**given))
         assert said[1] == EMPTY[1], path
     assert not NEEDS.keys() - METHODS.keys(), "a method has another name"
+
+
+def test_the_client_knows_all_methods_for_which_no_permission_is_enough():
+    for_root = [path for path in METHODS if NEEDS.get(path, Need.ROOT) is Need.ROOT]
+    assert [path for path in for_root if not path.startswith((*NEED_ROOT, "/ostraka.v1.Signed/"))] == []
 
 
 def test_a_call_needs_a_valid_token_and_the_permission(either):

@@ -26,7 +26,10 @@ def put_all(client: Client, pairs: Iterator[Any], check: Callable[[Transaction],
             yield len(some)
         except TooLarge:  # A put is the shortest request, so it fits if the pair could be written at all.
             for pair in some:
-                client.put(pair.key, pair.value)
+                try:
+                    client.put(pair.key, pair.value)
+                except TooLarge as error:
+                    raise TooLarge(f"the key {pair.key!r:.200} needs a higher --max-request-bytes: {error}") from None
                 yield 1
         check = None
 

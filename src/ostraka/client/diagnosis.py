@@ -48,7 +48,8 @@ ALARMS: Final = {
         "free disk space: delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files",
     ),
     "CORRUPT": (
-        "the data of members differ, so all writes are refused",
+        "the data of members differ, or `ostraka mirror switch` has stopped this cluster, so all writes are refused",
+        "after a switch, keep the alarm, and follow `ostraka mirror status` at the new cluster. Otherwise "
         "remove the member with the wrong data, run `etcdctl alarm disarm`, and add the member again",
     ),
 }

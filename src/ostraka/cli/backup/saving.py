@@ -32,6 +32,7 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
 
 _LINEARIZABLE: Final = ((CONSISTENCY, Consistency.LINEARIZABLE.value),)  # Otherwise a snapshot may lag behind.
+_LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 _TAKEN: Final = f"this location has a backup already, with its {MANIFEST}: give a new one"
 
 
@@ -80,6 +81,7 @@ def _usable_endpoint(options: argparse.Namespace) -> str:
                 _, trailers = client.call_with_trailers("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
                 if VERSION not in trailers:  # Its snapshot would silently lack objects and permissions.
                     raise Refused(f"{endpoint} is etcd, or an older Ostraka: use `ostraka snapshot save`")
+                client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest())  # Its refusal names the role root.
                 client.get(b"\0")
                 return str(endpoint)
             except OstrakaError as error:
@@ -89,7 +91,7 @@ def _usable_endpoint(options: argparse.Namespace) -> str:
 
 def _parts(options: argparse.Namespace, client: Client, prefix: str) -> Iterator[tuple[Part, Callable[[Path], object]]]:
     """Each part, with the function that writes its file. A part gets its settings after that."""
-    keyspaces = client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces
+    keyspaces = client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces
     buckets = client.call(LIST, etcd.BucketListRequest()).buckets
     yield Part("default", "default", f"{prefix}default.db"), partial(_download, client)
     for each in keyspaces:

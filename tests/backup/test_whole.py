@@ -23,7 +23,7 @@ from ostraka.cli.backup import progress, restoring, saving
 from ostraka.client import Client
 from ostraka.database.commands import KeyValue
 from ostraka.database.mvcc import encode_change_id
-from ostraka.errors import Compacted, PermissionDenied, Refused
+from ostraka.errors import Compacted, ConfigurationError, PermissionDenied, Refused
 from ostraka.harness.cluster import choose_addresses
 from tests.backup.test_migration import TOOLS
 from tests.process.recorder import until
@@ -300,3 +300,14 @@ def test_files_are_read_without_keeping_their_keys(tmp_path):
         assert counts == (1000, 1000) and tracemalloc.get_traced_memory()[1] < 4 << 20
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    "url", ["s3://b/p?AWS_SECRET_ACCESS_KEY=hush", "s3://id:hush@b/p", "s3://id:hush/x@b", "s3:/b/p"]
+)
+def test_a_url_with_settings_or_a_lost_slash_is_refused_and_not_shown(url, monkeypatch):
+    monkeypatch.setattr("ostraka.backup.whole.locations.S3Prefix", lambda *place: place)
+    with pytest.raises(ConfigurationError, match="s3://BUCKET/PREFIX") as refused:
+        location_of(url)
+    assert "hush" not in str(refused.value)
+    assert location_of("S3://b//a b/12:00+é@/") == ("b", "a b/12:00+é@")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
@@ -35,10 +36,14 @@ def location_of(text: str) -> Location:
     """The location with this path or URL. Raises ConfigurationError, OSError."""
     scheme, is_url, rest = text.partition("://")
     bucket, _, prefix = rest.partition("/")
-    if text and not is_url:
+    if text and not is_url and not text.lower().startswith("s3:"):
         return Directory(Path(text))
-    if scheme.lower() != "s3" or not bucket:
-        raise ConfigurationError("give a directory, or s3://BUCKET/PREFIX with the store's URL in $AWS_ENDPOINT_URL")
+    # Other programs take credentials in the URL. Here they would be printed, and become part of the objects' names.
+    if scheme.lower() != "s3" or not re.fullmatch(r"[\w.-]+", bucket) or "?" in prefix:
+        raise ConfigurationError(
+            "give a directory, or s3://BUCKET/PREFIX without `?` and credentials: the store's settings belong in "
+            "$AWS_ENDPOINT_URL, $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"
+        )
     return S3Prefix(bucket, prefix.strip("/"))
 
 

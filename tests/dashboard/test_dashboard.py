@@ -67,6 +67,8 @@ def add_other_data(client: Client, endpoints: list[str]) -> None:
             queue.put("cat.jpg")
     client.put("sagas/order/17", msgspec.json.encode(Progress(following="ship", error=HOSTILE)))
     client.put("sagas/order/18", "null")
+    client.put("sagas/order/19", json.dumps({name: {"toString": 1} for name in ("state", "error", "wake_at")}))
+    client.put("mail/deep", '{"Addr": "deep", "Metadata": %s}' % ("[" * 50_000 + "]" * 50_000))
 
 
 def test_the_page_arrives_with_its_data_and_runs_only_its_own_script(base: str) -> None:

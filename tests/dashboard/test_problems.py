@@ -72,3 +72,11 @@ def test_the_metrics_of_another_node_are_not_taken():
     page = 'etcd_server_id{server_id="a"} 1.0\netcd_server_proposals_applied_total 1.5e+06\n'
     assert read_health(NodeStatus("a", "a"), page).applied == 1_500_000
     assert read_health(NodeStatus("b", "b"), page) is None
+
+
+@pytest.mark.parametrize(("sides", "is_one_down"), [("abc", False), ("ab", True)])
+def test_members_that_are_only_cut_off_need_no_start(sides, is_one_down):
+    problems, nodes = Problems(False), cluster("abc", *sides)
+    problems.find(nodes, "c", 0)
+    outage = problems.find(nodes, "c", SETTLING_TIME)[0]
+    assert outage.is_outage and ("start" in outage.do) == is_one_down

@@ -3,17 +3,20 @@
 import asyncio
 import logging
 
+import msgspec
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES, Event, Sample
+from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES, Event, Load, Sample
 from ostraka.client import AsyncClient
+from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.server.monitoring import records
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.ranges import Ranges, range_changes
 from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.sampling import Sampler, Threshold
 from ostraka.sharding.commands import OwnedRange
+from ostraka.transport import wire
 
 from .scripted import World
 from .test_listener import in_loop
@@ -134,3 +137,21 @@ async def test_an_idle_member_logs_nothing(tmp_path, caplog):
             run.server._monitor.check()
             run.server._monitor._report()
         assert not caplog.messages
+
+
+MALFORMED = {
+    "cut": b"\x81",
+    "deep": b"\x81\xa1x" + b"\x91" * 200_000 + b"\0",
+    "long": msgspec.msgpack.encode(Report(loads=[Load("k", b"", 1, 1, 1)] * 1000)),
+    "infinite": msgspec.msgpack.encode(Report(loads=[Load("k", b"", float("inf"), 1, 1)])),
+    "no number": msgspec.msgpack.encode(Report(samples=[Sample(1, float("nan"), 0, 0, 0, 0, 0, 0)])),
+}
+
+
+@pytest.mark.parametrize("kind", MALFORMED)
+@in_loop
+async def test_a_malformed_report_is_only_counted(tmp_path, kind):
+    async with Run(configuration(tmp_path)) as run:
+        await run.server.serves_clients.wait()
+        run.server.host.links.received(7, wire.encode(wire.Report(DEFAULT_GROUP, MALFORMED[kind])))
+        assert run.server.host.metrics.frames_undecodable == 1

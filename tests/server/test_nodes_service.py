@@ -55,7 +55,7 @@ def test_a_node_that_is_down_is_removed_at_once_unless_a_group_needs_it():
     world = NodesWorld()
     world.silent |= {102, 103}
     [finding] = world.listed().findings
-    assert finding.outage and "start n102, n103" in finding.advice
+    assert finding.outage and "check the process and the network of n102, n103" in finding.advice
     assert "has no quorum" in world.remove("n103")[1]
     world.silent.remove(102)
     assert [each.what for each in world.listed().findings] == ["replicas are missing in group 2"]

@@ -21,6 +21,7 @@ MAX_LOOP_DELAY: Final = 0.1
 MAX_TEXT_LENGTH: Final = 500  # Characters of an event.
 
 Time = Annotated[float, msgspec.Meta(ge=0, le=1e11)]  # Seconds since 1970, by the clock of the reporting node.
+Rate = Annotated[float, msgspec.Meta(ge=0, le=1e15)]  # Per second. JSON has no infinite numbers.
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT_LENGTH)]
 
 
@@ -43,7 +44,7 @@ class Sample(msgspec.Struct, frozen=True, gc=False):
     """The work of a node in the seconds before `time`. Durations are means in seconds; None: there was no such work."""
 
     time: Time
-    requests: float  # Calls of clients per second.
+    requests: Rate  # Calls of clients per second.
     latency: float | None
     sync: float | None  # The duration of a sync of the log.
     delay: float | None  # The delay of the event loop.
@@ -57,8 +58,8 @@ class Load(msgspec.Struct, frozen=True, gc=False):
 
     keyspace: str
     key: bytes
-    reads: float
-    writes: float
+    reads: Rate
+    writes: Rate
     ranges: int  # The number of ranges in the keyspace.
 
 

@@ -29,7 +29,9 @@ class Problems:
         found = []
         reason, network = self._why_writes_wait(nodes, down), network_problem(nodes)
         if self._lasts("writes", reason, now):
-            found.append(Finding(CLUSTER, f"writes wait: {reason}", diagnosis.FOR_NO_LEADER, is_outage=True))
+            all_run = all(each in alive for each in nodes if each.votes)
+            do = diagnosis.FOR_PARTITION if all_run else diagnosis.FOR_NO_LEADER
+            found.append(Finding(CLUSTER, f"writes wait: {reason}", do, is_outage=True))
         for kind in sorted({kind for each in nodes if each.health for kind in each.health.alarms}):
             if kind in diagnosis.ALARMS:
                 found.append(Finding(CLUSTER, *diagnosis.ALARMS[kind], is_outage=True))

@@ -19,6 +19,15 @@ function fieldsOf(pair) {
   }
 }
 
+// Any JSON value as a short text. `String` fails for some objects.
+function fieldText(value) {
+  try {
+    return shortened(typeof value === "string" ? value : JSON.stringify(value) ?? "");
+  } catch {
+    return "(nested too deeply)";
+  }
+}
+
 const isInstance = (pair) => typeof fieldsOf(pair).Addr === "string";
 
 // Search the tree of keys for queues, level by level. `isComplete`: no folder was left out.
@@ -73,9 +82,9 @@ function sagaRun(pair) {
   const { state = "unreadable", following, results, error, failure, wake_at } = fieldsOf(pair);
   return {
     key: fromBase64(pair.key),
-    state: wake_at / 1e6 > Date.now() ? `sleeping until ${new Date(wake_at / 1e6).toLocaleString()}` : state,
-    step: state === "undoing" ? Object.keys(results ?? {}).at(-1) : following,
-    error: error || failure || "",
+    state: typeof wake_at === "number" && wake_at / 1e6 > Date.now() ? `sleeping until ${new Date(wake_at / 1e6).toLocaleString()}` : fieldText(state),
+    step: fieldText(state === "undoing" ? Object.keys(results ?? {}).at(-1) : following),
+    error: fieldText(error || failure || ""),
   };
 }
 
@@ -91,7 +100,7 @@ async function sagas(start) {
       ["Run", (each) => link(shown(each.key.slice(SAGAS.length)), "key", each.key)],
       ["State", (each) => element("span", { class: each.error ? "doubt" : each.state === "done" && "good" }, each.state)],
       ["Next step", (each) => each.step],
-      ["Last error", (each) => shortened(String(each.error))],
+      ["Last error", (each) => each.error],
     ], pairs.slice(0, SAGA_PAGE).map(sagaRun), "There are no runs of sagas.", "cards pairs"),
     pairs.length > SAGA_PAGE && element("p", {}, link("More", "sagas", fromBase64(pairs[SAGA_PAGE].key))),
   ];
@@ -104,8 +113,8 @@ async function registries() {
     heading("Service registries"),
     table([
       ["Service", (each) => shown(each.service)],
-      ["Instance", (each) => link(each.Addr, "key", fromBase64(each.pair.key))],
-      ["Metadata", (each) => each.Metadata != null && element("pre", {}, shortened(JSON.stringify(each.Metadata)))],
+      ["Instance", (each) => link(shortened(each.Addr), "key", fromBase64(each.pair.key))],
+      ["Metadata", (each) => each.Metadata != null && element("pre", {}, fieldText(each.Metadata))],
     ], instances, "No instance is registered.", "cards pairs"),
     note(count),
   ];

@@ -14,6 +14,8 @@ from ostraka.node.placement.planner import FULL_SHARE, plan
 NODE_STATES: Final = ("active", "full", "draining", "silent", "dead")
 MAX_NAMED_GROUPS: Final = 8
 
+_CHECK: Final = "check the process and the network of"  # A silent node may run, and only be cut off.
+
 
 class PlacementProblem(NamedTuple):
     what: str
@@ -46,16 +48,16 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
     if not groups:
         return
     if overview.is_cut_off:
-        advice = "check the network; start the nodes, or remove lost ones with `ostraka node remove`"
+        advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
         yield PlacementProblem("most nodes don't report to the answering member, so no replica is moved", advice)
         return
     lost = [each for each in groups if not overview.may_have_quorum(groups[each])]
     if lost:
-        advice = f"start {_absent(overview, lost)}; if their disks are lost, restore a backup, or use `ostraka recover`"
+        advice = f"{_CHECK} {_absent(overview, lost)}; if disks are lost, restore a backup, or use `ostraka recover`"
         yield PlacementProblem(f"there is no quorum in {_groups(lost)}", advice, outage=True)
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
         absent = _absent(overview, weak)
-        advice = f"start {absent}; after --repair-after, other" if absent else "other"
+        advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
         yield PlacementProblem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
     holders = {node for each in groups.values() for node in each.nodes}
     burdened = [

@@ -42,7 +42,11 @@ class Peers:
         member.host.links.handlers[wire.Report] = self._add_report
 
     def _add_report(self, sender: NodeId, frame: wire.Report) -> None:
-        self._member.records.of[sender].add(_decode(frame.content))
+        try:
+            report = _decode(frame.content)
+        except RecursionError:
+            raise msgspec.DecodeError("the report is nested too deeply") from None
+        self._member.records.of[sender].add(report)
 
     def listen(self, nodes: Collection[NodeId]) -> None:
         """Count a tick for the links that this node keeps to any of these nodes."""

@@ -13,12 +13,11 @@ from ostraka.api.monitoring import Load
 from ostraka.model.ids import GroupId
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.range_load import RangeLoad
+from ostraka.server.monitoring.records import MAX_LOADS
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import ListHeldRanges, OwnedRange
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import ask
-
-MAX_LOADS: Final = 256  # Ranges that a node reports: the busiest ones.
 
 
 class Ranges:

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from math import ceil
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -17,6 +17,7 @@ from ostraka.model.ids import NodeId
 SAMPLE_SECONDS: Final = 5
 MAX_SAMPLES: Final = 3600 // SAMPLE_SECONDS  # For each node.
 MAX_EVENTS: Final = 500  # For each node.
+MAX_LOADS: Final = 256  # Ranges that a node reports: the busiest ones.
 MAX_LISTED_EVENTS: Final = 2000  # For all nodes together.
 MAX_LISTED_SAMPLES: Final = 4000  # For all nodes together. If there are more, neighbours are joined.
 
@@ -29,7 +30,7 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     health: Health | None = None
     events: Sequence[Event] = ()
     samples: Sequence[Sample] = ()
-    loads: Sequence[Load] | None = None  # None: unchanged.
+    loads: Annotated[Sequence[Load], msgspec.Meta(max_length=MAX_LOADS)] | None = None  # None: unchanged.
 
 
 class NodeRecord:

@@ -116,7 +116,7 @@ def test_lease_commands_from_grant_to_revoke(run: Run, node: str) -> None:
         (["lease", "revoke", "10000000000000000"], "is not the id of a lease"),
         (["lease", "make"], "there is no command 'make'"),
         (["lease"], "Usage: ostraka lease"),
-        (["put", "k"], "required: value"),
+        (["put", "k"], "give the value"),
         (["put", "k", "v", "--lease", "-1"], "is not the id of a lease"),
         (["get", "k", "--rev", "x"], "is not an integer from 0"),
         (["get", "k", "--limit", "-1"], "is not an integer from 0"),

@@ -12,7 +12,7 @@ import msgspec
 from ostraka.cli.__main__ import main
 from ostraka.database.rows import deferred
 from ostraka.model.ids import MILLISECOND
-from ostraka.node import host
+from ostraka.node import flush_policy
 from ostraka.server.process import server
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
@@ -54,8 +54,8 @@ def shrink(compacts: bool) -> None:
     """Make log segments small, and if `compacts` also keep few entries in the log."""
     serve: Any = server.serve
     often = {"flush_interval": 50 * MILLISECOND, "check_interval": 20 * MILLISECOND} if compacts else {}
-    patched: Any = host
-    patched.FlushPolicy = partial(host.FlushPolicy, segment_size=SEGMENT_SIZE, **often)
+    patched: Any = flush_policy
+    patched.FlushPolicy = partial(flush_policy.FlushPolicy, segment_size=SEGMENT_SIZE, **often)
 
     def serve_small(config: ServerConfig, *arguments: Any) -> Any:
         settings = config.settings

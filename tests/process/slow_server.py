@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ostraka.cli.__main__ import main
 from ostraka.model.ids import SECOND
-from ostraka.node import host
+from ostraka.node import flush_policy
 from ostraka.storage import disk
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.transport import tcp
@@ -40,8 +40,8 @@ def slow_down(file: Path) -> None:
     patched._flush_db = slow_flush
     patched = tcp
     patched.round_trip_time = lambda connection: DELAY if file.exists() else round_trip_time(connection)
-    patched = host
-    patched.FlushPolicy = partial(host.FlushPolicy, flush_interval=SECOND // 2, check_interval=SECOND // 2)
+    patched = flush_policy
+    patched.FlushPolicy = partial(flush_policy.FlushPolicy, flush_interval=SECOND // 2, check_interval=SECOND // 2)
 
 
 if __name__ == "__main__":

@@ -22,6 +22,7 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -372,7 +373,7 @@ class Server:
             leader_timeout=3 * config.settings.election_timeout,
             max_request_bytes=config.max_request_bytes,
             max_txn_ops=config.max_txn_ops,
-            state_size=lambda: directory_size(config.data_dir / TABLE_DIRECTORY),
+            state_size=size_meter(config.data_dir / TABLE_DIRECTORY),
             quota=config.quota,
             max_learners=config.max_learners,
             checks_additions=config.strict_reconfig_check,
@@ -673,6 +674,19 @@ class Server:
 def hello_of(config: ServerConfig, cluster: int = 0, member: NodeId = 0, disk: int = 0) -> wire.Hello:
     """The first message to other members. Without ids it is that of a new member."""
     return wire.Hello(wire.MAGIC, wire.OLDEST_VERSION, wire.VERSION, cluster, member, disk, config.protocol, channel=0)
+
+
+def size_meter(path: Path) -> Callable[[], int]:
+    """A function that measures a directory. It repeats its last result if it fails, as without file descriptors."""
+    size = 0
+
+    def measure() -> int:
+        nonlocal size
+        with suppress(OSError):
+            size = directory_size(path)
+        return size
+
+    return measure
 
 
 def directory_size(path: Path) -> int:

@@ -141,7 +141,7 @@ def test_unusual_bodies_get_etcds_answer(sides, body):
         ("/v3/kv/nothing", "POST", {}),
         ("/v3/", "POST", {}),
         ("/v2/keys", "GET", {}),
-        ("/", "GET", {}),
+        ("/nothing", "GET", {}),  # Unlike in etcd, "/" leads to the dashboard.
         ("/v3/kv/range", "POST", {"grpc-timeout": "x"}),
         ("/v3/kv/range", "POST", {"grpc-timeout": "5S"}),
         ("/v3/kv/range", "POST", {"grpc-metadata-hasleader": "true"}),

@@ -68,9 +68,9 @@ def compares_after_earlier_operations(patch: Patch) -> None:
     rewrite(
         patch,
         txn,
-        "_execute_branch",
-        "_execute_branch(table, next(nested)",
-        "_execute_branch(table, _choose_branch(table, operation, Cost())",
+        "_Execution.run",
+        "self.run(next(nested)",
+        "self.run(_choose_branch(self._table, operation, Cost())",
     )
 
 
@@ -91,7 +91,7 @@ def recreates_a_key_with_its_old_version(patch: Patch) -> None:
 
 
 def reports_a_wrong_change(patch: Patch) -> None:
-    rewrite(patch, txn, "_execute_branch", "operation.key, mvcc", "b'k', mvcc")
+    rewrite(patch, txn, "_Execution._put", "operation.key, mvcc", "b'k', mvcc")
 
 
 MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {

@@ -82,7 +82,7 @@ def test_a_table_is_replaced_if_the_end_of_its_older_history_is_damaged(tmp_path
     for file in _tables(path):
         file.write_bytes(file.read_bytes().replace(last, bytes(1000)))
     server: Any = SimpleNamespace(
-        config=SimpleNamespace(data_dir=tmp_path),
+        config=SimpleNamespace(data_dir=tmp_path, processes=1),
         loop=SimpleNamespace(call_soon_threadsafe=None),
         _open_files=1000,
         _metrics=SimpleNamespace(observe_sync=None),

@@ -24,7 +24,7 @@ from ostraka.transport.network import Channel
 if TYPE_CHECKING:
     from ostraka.storage.table.table import Table
 
-MOVE_BYTES_PER_SECOND: Final = 8 << 20  # Maximum speed at which an added replica pulls its state.
+MOVE_BYTES_PER_SECOND = 8 << 20  # Maximum speed at which an added replica pulls its state.
 MAX_LOG_FOR_PULL_BYTES = 256 << 20  # Maximum size of the entries kept for a member that pulls a snapshot.
 
 

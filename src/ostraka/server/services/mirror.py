@@ -52,6 +52,8 @@ class Mirror:
     def step(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Execute a step of a copier."""
         member = self.member
+        if not ask.action:
+            return Status.INVALID_ARGUMENT, "ostraka: the step has no action: use `ostraka mirror`; nothing was done"
         if not member.group.byzantine:
             yield from wait_for_version(rpc, self._is_too_early)
         if self._is_too_early():

@@ -1,9 +1,10 @@
-"""Measures the puts of a sharded keyspace while a node drains, and before and after that.
+"""Measures the puts of a sharded keyspace while a node drains, and while a lost one is replaced.
 
     .venv/bin/python benchmarks/moving.py [--seconds 4] [--megabytes 200]
 
-Three members and a data node have four groups. The data node's replicas move to the member of its zone. Each row has
-the rate, and the capacity: puts per second of CPU time of the busiest process. A failed put ends the run.
+Three members and two data nodes have five groups, and clients call the members. The replicas of each data node move to
+the member of its zone. Each row has the rate, and the capacity: puts per second of CPU time of the busiest member. A
+failed put ends the run.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from versus.main import REPOSITORY, find_ostraka, positive, positive_int
 from versus.report import Row
 from versus.usage import describe_machine
 
-GROUPS = 4
+GROUPS = 5
 CALLERS = 256
 
 
@@ -39,10 +40,10 @@ def main() -> None:
         return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
     def measure(name: str) -> None:
-        sample = driver.measure("", Row(name, "put", CALLERS), 0, cluster.nodes)
+        sample = driver.measure("", Row(name, "put", CALLERS), 0, cluster.nodes[:3])
         if sample.void:
             raise LoadFailed(f"{name}: {sample.void}")
-        capacity, moving = 1e6 / sample.per_operation(max(sample.node_cpu_us)), ostraka("nodes").count("n4 drains")
+        capacity, moving = 1e6 / sample.per_operation(max(sample.node_cpu_us)), ostraka("nodes").count(" adds ")
         print(f"| {name} | {sample.rate:,.0f} | {capacity:,.0f} | {moving} |", flush=True)
 
     print(
@@ -52,7 +53,7 @@ def main() -> None:
         sep="\n",
     )
     with Cluster(system, directory, zones=ZONES) as cluster:
-        cluster.add_data_nodes(1)
+        cluster.add_data_nodes(2)
         splits = [f"bench/{KEYS * part // GROUPS:08}" for part in range(1, GROUPS)]
         ostraka("keyspace", "create", "sharded", "--sharded", "--groups", str(GROUPS), "--split", *splits)
         time.sleep(SETTLING_SECONDS)
@@ -63,10 +64,18 @@ def main() -> None:
         measure("before")
         ostraka("node", "drain", "n4", "--no-wait")
         time.sleep(1)  # The planner's next round.
-        measure("while replicas are copied")
-        measure("while the moves end")
+        measure("while a node drains")
         ostraka("node", "drain", "n4")
-        measure("after")
+        measure("after that")
+        cluster.nodes[-1].process.kill()
+        while "silent" not in ostraka("nodes"):
+            time.sleep(1)
+        ostraka("node", "remove", "n5")  # As after --repair-after.
+        time.sleep(1)
+        measure("during a repair")
+        while "missing" in ostraka("nodes"):
+            time.sleep(1)
+        measure("after that")
 
 
 if __name__ == "__main__":

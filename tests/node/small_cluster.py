@@ -137,7 +137,7 @@ class Node:
             CatalogPublisher(self.host, group)
         self.default = group
         self.keyspaces = Keyspaces(self.host, group, cluster.consensus, cluster.settings)
-        self.buckets = Buckets(self.host, group, lambda: cluster.loop.time)
+        self.buckets = Buckets(self.host, group, self.keyspaces, lambda: cluster.loop.time)
         self.host.start(CatalogDirectory(self.host, group, self.host.initial_addresses))
 
 

@@ -32,6 +32,8 @@ def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
         cluster.add_data_node(flags=["--quota-backend-bytes", "200000"])
         second = cluster.add_data_node()
         cluster.await_ready()
+        assert main(["status", "--endpoints", second.endpoint, "-o", "json"]) == 0
+        assert json.loads(capsys.readouterr().out)[0]["name"] == "d2"
         run("keyspace", "update", "orders", "--replicas", "2")
         shown = run("node", "drain", member.name)
         assert shown.startswith("replicas left: ") and shown.endswith("is drained\n")
@@ -51,3 +53,5 @@ def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
             assert time.monotonic() < deadline
             time.sleep(0.3)
         assert "there is no quorum in group" in run("doctor", code=1)
+        run("keyspace", "delete", "orders", "--yes", "--force")
+        assert run("node", "remove", "d2") == "node d2 is removed\n"

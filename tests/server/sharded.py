@@ -12,6 +12,7 @@ from ostraka.database.commands import (
     CreateKeyspace,
     InitialMembers,
     Keyspace,
+    ListBuckets,
     ListKeyspaces,
     ListNodes,
     ListPlacements,
@@ -22,7 +23,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.sharded import Keyspaces
-from ostraka.node.placement.overview import Contact, NodeView, Overview
+from ostraka.node.placement.overview import NO_RING, Contact, NodeView, Overview
 from ostraka.node.placement.placer import Placer
 from ostraka.transport.http2.client import Outcome as Ending
 from tests.sharding.local_keyspace import KEYSPACE as ORDERS_KEYSPACE
@@ -36,7 +37,8 @@ ORDERS = {KEYSPACE: "orders"}
 class ScriptedPlacer:
     """A `Placer` that plans nothing. All nodes are alive, except the `silent` ones."""
 
-    lacks_space = Placer.lacks_space
+    lacks_space, can_move, has_full_node = Placer.lacks_space, Placer.can_move, Placer.has_full_node
+    has_data_nodes, machines = False, 0
 
     def __init__(self, catalog: Any) -> None:
         self._catalog, self.silent, self.reports = catalog, set[int](), SimpleNamespace()
@@ -48,7 +50,8 @@ class ScriptedPlacer:
     def overview(self) -> Overview:
         nodes = [each for each in self._catalog.query(ListNodes()) if each.state is not NodeState.REMOVED]
         views = {each.id: NodeView(each, Contact.SILENT if each.id in self.silent else Contact.ALIVE) for each in nodes}
-        return Overview(views, self._catalog.query(ListKeyspaces()), self.placements)
+        known, keyspaces = self._catalog.query(ListBuckets()), self._catalog.query(ListKeyspaces())
+        return Overview(views, keyspaces, self.placements, buckets=known.buckets, ring=known.ring or NO_RING)
 
 
 class OpenKeyspaces(dict):  # type: ignore[type-arg]

@@ -62,6 +62,8 @@ LEFT_OUT: Final = "ostraka-left-out"
 LEFT_OUT_BUCKETS: Final = "ostraka-left-out-buckets"
 """The metadata with the names of the buckets, which it does not contain either."""
 
+DATA_NODE: Final = "ostraka-data-node"
+"""The metadata with which a data node gives its own status, and not a member's. The reply ends with its quoted name."""
 BUILD: Final = "ostraka-build"
 """The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""
 ENGINE: Final = "ostraka-engine"

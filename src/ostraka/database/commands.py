@@ -685,7 +685,7 @@ class AddDataGroup(Command, frozen=True, tag=104):
 
 
 class SetFullNodes(Command, frozen=True, tag=105):
-    """Record the nodes that have no room left."""
+    """Record the nodes that have no room left, and can't give their data away. They must get no more puts."""
 
     nodes: tuple[Unsigned, ...]
 

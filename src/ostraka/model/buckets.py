@@ -58,5 +58,10 @@ class Ring(msgspec.Struct, frozen=True, array_like=True):
     before: tuple[RingMember, ...] = ()
     # Members that have left the ring. They join it again only on request.
     left: tuple[NodeId, ...] = ()
-    # The members whose disks are lost. The others do not wait for their data.
+    # The members whose disks are lost, or that are dead. The others do not wait for their data, and accept none.
     lost: tuple[NodeId, ...] = ()
+
+    @property
+    def holders(self) -> set[NodeId]:
+        """The members that store data now."""
+        return {each.member for each in (*self.members, *self.before)}.difference(self.lost)

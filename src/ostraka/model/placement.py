@@ -93,7 +93,7 @@ class Placements(msgspec.Struct, frozen=True):
     version: int = 0  # Counts the changes of all groups.
     groups: dict[GroupId, Placement] = {}
     keyspaces: dict[int, Replication] = {}  # By the number of the keyspace.
-    full_nodes: tuple[NodeId, ...] = ()  # The nodes without any room.
+    full_nodes: tuple[NodeId, ...] = ()  # See `SetFullNodes`.
 
 
 def replica_id(node: NodeId, since: int) -> NodeId:

@@ -83,6 +83,9 @@ class Usage(Frame, frozen=True, gc=False, tag=41):
     size: int  # The size of all its data.
     room: int  # The size of the data that it can still take.
     led: dict[GroupId, tuple[int, int]]  # For each group that it leads: the size, and the entries in a second.
+    progress: dict[GroupId, int] = {}  # For each joining replica, a number that changes while it gets data.
+    damaged: tuple[GroupId, ...] = ()  # Its stranded replicas, and `BUCKETS` while it lacks data of its partitions.
+    bucket_size: int = 0
 
 
 class AskChunk(Frame, frozen=True, gc=False, tag=2):

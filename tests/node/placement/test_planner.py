@@ -10,7 +10,7 @@ from ostraka.database.cluster import keyspaces, nodes, placement
 from ostraka.database.digest import TrackedTable
 from ostraka.model.placement import MAX_GROUPS, ReplicaState
 from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview
-from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, plan
+from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, obstacles, plan
 from ostraka.storage.table.memory_store import MemoryStore
 
 EXECUTE = {
@@ -177,7 +177,7 @@ def test_a_stuck_move_delays_no_repair_and_ends_if_its_target_drains():
 def test_a_full_node_gives_replicas_away_and_gets_none_back_for_a_little_room():
     catalog = Catalog("aaaa", size=100).create(8)
     catalog.capacity[1] = 500
-    assert c.SetFullNodes((1,)) in catalog.plan()
+    assert {each.reason for each in catalog.plan()} == {"n1 is full"}, "it stops no puts"
     catalog.settle()
     assert catalog.counts[1] == 4 and not catalog.overview().placements.full_nodes
     catalog.capacity[1] = 600
@@ -238,3 +238,31 @@ def test_one_dead_machine_is_replaced_however_many_processes_it_has():
     catalog.join("a" * 8, machine=4)
     catalog.create(9).contact = dict.fromkeys(range(4, 12), Contact.DEAD)
     assert catalog.settle() and catalog.counts.keys() == {1, 2, 3}
+
+
+@pytest.mark.parametrize(("zones", "replicas"), [("aaa", 3), ("aa", 1)], ids=["no other node", "the only replica"])
+def test_a_node_without_room_gets_no_puts_while_its_groups_depend_on_it(zones, replicas):
+    catalog = Catalog(zones, size=100).create(1, replicas)
+    catalog.capacity[1] = 100
+    assert c.SetFullNodes((1,)) in catalog.plan()
+    catalog.join("a")
+    catalog.settle()
+    assert not catalog.counts[1] and not catalog.overview().placements.full_nodes
+
+
+def test_a_drain_that_reaches_the_limit_of_groups_names_it():
+    catalog = Catalog("aa").create(MAX_GROUPS, 1)
+    catalog.set_state(1, c.NodeState.DRAINING)
+    assert not obstacles(catalog.overview(), [1])
+    catalog.settle()
+    assert catalog.counts[1] == 1 and "n2 has the maximum of 64 groups" in obstacles(catalog.overview(), [1])[1]
+
+
+def test_a_canceled_move_between_processes_leaves_one_replica_on_their_machine():
+    catalog = Catalog("aaa").create(1)
+    catalog.join("a", machine=3)
+    [group] = catalog.groups
+    placement.begin(catalog.table, c.BeginPlacement(group.group, group.version, (1, 2, 4), "a test"))
+    catalog.set_state(1, c.NodeState.REMOVED)
+    catalog.settle()
+    assert len(catalog.counts.keys() & {3, 4}) == 1

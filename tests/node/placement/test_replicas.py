@@ -9,7 +9,8 @@ from ostraka.errors import MembersChanged, Overloaded
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
-from ostraka.node.placement import placer
+from ostraka.node.placement import placer, reports
+from ostraka.node.placement.findings import problems
 from ostraka.node.snapshots import group_snapshots
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.server.tasks.member_lifecycle import was_removed
@@ -155,8 +156,9 @@ def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch
         cluster.put(1, b"%d" % number, bytes(1000))
     cluster.wait(2)
     began = cluster.loop.time
+    monkeypatch.setattr(reports, "STALLED_REPORTS", 4)
     cluster.move(1, 2, 4)
-    assert cluster.loop.time - began > 5 * SECOND
+    assert cluster.loop.time - began > 5 * SECOND and not findings(cluster), "a slow copy has not stalled"
     log_id = cluster.nodes[4].host.groups[GROUP].log_id
     for _ in range(20):
         cluster.do(c.Put(b"k", bytes(1000)))
@@ -230,7 +232,8 @@ def test_the_member_with_the_only_replica_must_be_drained_first():
 def test_full_nodes_stop_only_keyspaces_that_depend_on_them(by_hand):
     cluster = Five().place(1, 2, 3)
     keyspaces = cluster.planner.keyspaces
-    for full, alarmed, refuses in (((1, 4, 5), (), False), ((1, 2), (), True), ((), (4,), False), ((), (1,), True)):
+    cases = ((4, 5), (4,), False), ((1,), (), True), ((), (1,), False), ((), (1, 4, 5), True), ((), (0,), True)
+    for full, alarmed, refuses in cases:
         cluster.do(c.SetFullNodes(full))
         cluster.wait(0.01)
         assert keyspaces.placer.lacks_space(keyspaces.known()[0], alarmed) == refuses
@@ -290,3 +293,37 @@ def test_a_data_node_is_no_member_before_its_first_catalog():
     cluster = Cluster()
     cluster.data_nodes.add(7)
     assert not cluster.start(7).keyspaces.is_member
+
+
+def findings(cluster):
+    return [each.what for each in problems(cluster.planner.keyspaces.placer.overview())]
+
+
+@pytest.mark.parametrize(("consensus", "first", "nodes"), [(RAFT, 1, (4,)), (MULTIPAXOS, 4, (4,)), (RAFT, 4, (4, 5))])
+def test_a_log_that_no_other_replicas_can_repair_stops_only_its_keyspace(by_hand, consensus, first, nodes):
+    cluster = Five(consensus).place(first)
+    cluster.move(*nodes)
+    old = cluster.kill(4)
+    files = {name: bytes(len(data)) if name.startswith("wal-") else data for name, data in old.disk.files.items()}
+    node = cluster.start(4, files, old.store)
+    cluster.until(lambda: any("`ostraka doctor`" in line for line in node.said))
+    cluster.wait(2)
+    assert findings(cluster) == ["the keyspace orders has too few replicas to repair the log of 4"]
+    assert not node.failures and not node.default.log_damage and not cluster.leader(GROUP)
+    cluster.do(c.DeleteClosedKeyspace("orders", 1, 0))
+    cluster.until(lambda: not cluster.holders() and not findings(cluster))
+
+
+def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
+    cluster, send = Five().place(1), Network.send
+
+    def send_nothing_to_2(network, to, frame, *channel):
+        if to != 2 or wire.decode_frame(frame).group != GROUP:
+            send(network, to, frame, *channel)
+
+    monkeypatch.setattr(Network, "send", send_nothing_to_2)
+    monkeypatch.setattr(reports, "STALLED_REPORTS", 3)
+    cluster.do(c.SetNodeState(1, c.NodeState.DRAINING))
+    cluster.until(lambda: cluster.holders() == {3})
+    assert findings(cluster) == ["a move to 2 has made no progress, and is tried again later"]
+    assert cluster.get(3, b"k") == b"1"

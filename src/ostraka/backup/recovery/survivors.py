@@ -54,7 +54,7 @@ from ostraka.node.snapshots.state_location import (
 )
 from ostraka.storage.birth_record import Birth, read_birth
 from ostraka.storage.identity import Identity, read_identity
-from ostraka.storage.log.hard_state import Kept, read_hard_states
+from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
 from ostraka.storage.log.segment import Record
 from ostraka.storage.log.wal import read_undamaged_records
@@ -146,10 +146,10 @@ def read_survivor(path: Path) -> Survivor:
         )
     records, damage = read_undamaged_records(files, identity)
     try:
-        kept = read_hard_states(files).groups.get(DEFAULT_GROUP, Kept())
+        kept = read_hard_states(files).groups
     except Corruption:  # The log has the same terms and votes.
-        kept = Kept()
-    damage += [kept.log_damage] if kept.log_damage else []
+        kept = {}
+    damage += sorted({each.log_damage for each in kept.values() if each.log_damage})
     decode = record_decoder(engine.record)
     runs = [[decode(payload) for group, payload, _ in run if group == DEFAULT_GROUP] for run in records]
     written = max((file.stat().st_mtime for file in log_directory(path).glob("wal-*")), default=0)

@@ -33,10 +33,11 @@ def on_configure(replica: BucketReplica, event: Configure) -> None:
     ring_members = {each.member for each in (*event.ring.members, *event.ring.before)}
     if ring_members - set(event.members) - replica.handover.gone:
         replica.requests.lose(replica.now)
-    replica.handover.set_members(ring_members, set(event.members))
     replica.data.stores_deltas = event.stores_deltas
     adopt_buckets(replica, event.buckets)
     adopt_ring(replica, event.ring)
+    if event.ring.epoch == replica.epoch:  # In a newer ring, a dropped member may be back.
+        replica.handover.set_members(ring_members, set(event.members))
     replica.handover.complete_alone()
 
 
@@ -94,11 +95,14 @@ def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
         return
     if replica.placement is not None and replica.placement.ring.before:  # The earlier owners leave.
         replica.requests.lose(replica.now)
+    replica.handover.gone.difference_update([each.member for each in ring.members if replica.is_lost(each.member)])
     replica.set_ring(ring)
     replica.handover.begin_epoch(replica.now)
     numbers = replica.data.store.numbers
     if ring.epoch <= numbers.epoch:
         return  # The replica has restarted.
+    if replica.id in ring.lost or ring.epoch > numbers.epoch + 2:  # It may have missed that it was dropped.
+        replica.hints.clear()  # They may have writes of other dropped members.
     for bucket in replica.buckets.values():
         left = []
         for partition in range(PARTITIONS):
@@ -138,6 +142,7 @@ class _Dropping(Task):
         self._replica: Final = replica
         self._bucket: Final = bucket
         self._partitions: Final = list(partitions)
+        replica.droppings += 1
 
     def on_due(self) -> None:
         replica = self._replica
@@ -151,4 +156,5 @@ class _Dropping(Task):
                     return
                 _forget(replica, self._bucket, partition)
             self._partitions.pop()
+        replica.droppings -= 1
         replica.tasks.end(self)

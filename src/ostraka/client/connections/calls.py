@@ -295,9 +295,11 @@ class Calls:
         """As `unary`, but `writes` follows from the path: all methods but `READS` count as writes."""
         return await self.unary(path, request, timeout, writes=path not in READS, metadata=metadata)
 
-    async def call_with_trailers(self, path: str, request: Any, timeout: float | None) -> tuple[Any, Mapping[str, str]]:
+    async def call_with_trailers(
+        self, path: str, request: Any, timeout: float | None, metadata: Metadata = ()
+    ) -> tuple[Any, Mapping[str, str]]:
         """As `call`, but also returns the server's metadata after the reply."""
-        outcome = await self._successful_outcome(path, request, timeout, path not in READS, False, ())
+        outcome = await self._successful_outcome(path, request, timeout, path not in READS, False, metadata)
         return METHODS[path].response.FromString(outcome.body), outcome.trailers
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -4,8 +4,8 @@ The default group has the buckets' settings and the ring. The replica runs from 
 shares the log, its syncs, the store and the connections with the groups. It needs no leader and no quorum of voters, so
 a member that is cut off continues with the settings that it knew last.
 
-The ring has all voters and data nodes, except those that have left it or drain. The default group's leader adds new
-ones. A node that leaves first hands over its data: see `Buckets.removal_refusal`.
+The default group's leader changes the ring as `node.placement.ring` plans it. A node that leaves first hands over its
+data: see `Buckets.removal_refusal`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
 from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
-from ostraka.buckets.ring_changes import completed, followed, leave
+from ostraka.buckets.ring_changes import completed, leave
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     VERSION_11,
@@ -46,6 +46,7 @@ from ostraka.model.ids import BUCKETS, SECOND, Duration, Index, Instant, NodeId,
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.driver import Driver
+from ostraka.node.placement.ring import next_ring
 from ostraka.node.rejections import stopped_error
 from ostraka.node.snapshots.state_location import Descriptor, record_decoder
 
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from ostraka.buckets.engine import BucketStatus
     from ostraka.node.group import Group
     from ostraka.node.host import Host
+    from ostraka.node.keyspaces.sharded import Keyspaces
 
 MAX_PENDING_REQUESTS = 10_000
 """Maximum number of clients' requests that one member coordinates at a time. More are refused as Overloaded."""
@@ -211,6 +213,7 @@ class Buckets:
         self,
         host: Host,
         group: Group,
+        keyspaces: Keyspaces,
         wall_clock: Callable[[], int],
         make_session_key: Callable[[], bytes] | None = None,
     ) -> None:
@@ -222,6 +225,8 @@ class Buckets:
         self.driver: BucketDriver | None = None  # None: there has been no bucket yet.
         self._host: Final = host
         self._group: Final = group
+        self._keyspaces: Final = keyspaces
+        self._has_stored = False  # True if this node was in the ring, and has not returned that disk space.
         self._wall_clock: Final = wall_clock
         self._configured: Configure | None = None  # The last state that the replica got.
         self._is_changing = False  # True while a proposed change of the ring has no answer.
@@ -230,6 +235,7 @@ class Buckets:
         self.session_key: bytes = self.known().session_key  # All members sign sessions with it; b"": none yet.
         if self.known().ring is not None:
             self._open()
+        keyspaces.placer.reports.buckets = self._report
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_default_group)
         if not group.byzantine:
@@ -288,6 +294,17 @@ class Buckets:
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the buckets' data."""
         return 0 if self.driver is None else self._host.store.live_size(Descriptor().prefix(BUCKETS))
+
+    def lack_space(self, alarmed: Sequence[NodeId]) -> bool:
+        """True if values must not grow, in a cluster with data nodes. `alarmed`: see `Placer.lacks_space`."""
+        if self._configured is None:
+            return False
+        placer = self._keyspaces.placer
+        can_move = not alarmed or all(each.replicas < placer.machines for each in self._configured.buckets)
+        return placer.has_full_node(self._configured.ring.holders, can_move, alarmed)
+
+    def _report(self) -> tuple[int, bool]:
+        return self.live_size(), self.driver is not None and self.driver.replica.handover.has_lost_data()
 
     # Opening and settings.
 
@@ -353,9 +370,7 @@ class Buckets:
         """
         known = self.known()
         ring = known.ring
-        if ring is None or member in ring.lost:
-            return ""
-        if member not in [each.member for each in (*ring.members, *ring.before)]:
+        if ring is None or member not in ring.holders:
             return ""
         if not ring.before:
             try:
@@ -369,13 +384,6 @@ class Buckets:
             f"member {member:x} hands over its data of buckets to the others first; nothing was removed; try again in "
             f"some seconds, or, if its disk is lost, after `ostraka bucket ring --drop {member:x}`"
         )
-
-    def _leaving(self, ring: Ring) -> list[NodeId]:
-        """The draining nodes, as far as the others are enough for all replicas."""
-        members = {each.member for each in ring.members}
-        draining = [each.id for each in self._nodes() if each.state is NodeState.DRAINING and each.id in members]
-        needed = max([each.replicas for each in self._by_name.values()], default=1)
-        return draining[: max(0, len(members) - needed)]
 
     def _propose(self, ring: Ring) -> None:
         if not self._is_changing:
@@ -396,14 +404,24 @@ class Buckets:
         self._configure(self.driver)  # The cluster version may have changed.
         if self._group.role == "leader" and not self.session_key:  # The buckets are older than signed sessions.
             self.with_session_key(lambda: None)
+        self._return_space(ring, self.driver)
         if ring.before:
             status = self.driver.replica.status()
             if status.epoch == ring.epoch and status.handed_over:
                 self._propose(completed(ring))
-        elif self._group.role == "leader" and not members.outgoing:
-            following = followed(ring, candidates(self._nodes(), members.voters), self.everyone(), self._leaving(ring))
+        if self._group.role == "leader" and not members.outgoing:
+            overview = self._keyspaces.placer.overview()
+            following = next_ring(overview, candidates(self._nodes(), members.voters), self.everyone())
             if following is not None:
                 self._propose(following)
+
+    def _return_space(self, ring: Ring, driver: BucketDriver) -> None:
+        """Compact the files once this node has left the ring, and has deleted its partitions."""
+        if self._host.identity.member in ring.holders:
+            self._has_stored = True
+        elif self._has_stored and not ring.before and driver.replica.has_dropped_all(ring.epoch):
+            self._has_stored = False
+            self._host.attempt(self._keyspaces.compact)
 
 
 def _size(record: Any) -> int:

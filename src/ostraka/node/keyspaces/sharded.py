@@ -234,9 +234,10 @@ class Keyspaces:
                 keyspace.remove_replica(group.id)
         # A compaction rewrites all files. So a draining node makes only one, after its last replica has left.
         if self._followed.delete_others() and not self._followed.gives_away_more:
-            self._compact()
+            self.compact()
 
-    def _compact(self) -> None:
+    def compact(self) -> None:
+        """Return the disk space of deleted rows, as soon as the disk has room for that."""
         try:
             self._host.flusher.compact(self._compacted)
         except Overloaded as error:
@@ -249,7 +250,7 @@ class Keyspaces:
         elif failure is not None:  # The disk has no room for it yet.
             if self._next_compaction is not None:
                 self._next_compaction.cancel()
-            again = partial(host.attempt, self._compact)
+            again = partial(host.attempt, self.compact)
             self._next_compaction = host.clock.call_at(host.clock.now() + COMPACTION_PAUSE, again)
 
     def _open_replicas(self, holdings: NodeHoldings) -> None:

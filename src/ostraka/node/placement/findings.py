@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from ostraka.database.commands import NodeState
-from ostraka.model.ids import GroupId
-from ostraka.model.placement import MAX_GROUPS
-from ostraka.node.placement.overview import Contact, NodeView, Overview
-from ostraka.node.placement.planner import FULL_SHARE, plan
+from ostraka.model.ids import GroupId, NodeId
+from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
+from ostraka.node.placement.planner import obstacles
+from ostraka.node.placement.ring import dead_owners, drop_obstacle
 
 NODE_STATES: Final = ("active", "full", "draining", "silent", "dead")
 MAX_NAMED_GROUPS: Final = 8
 
 _CHECK: Final = "check the process and the network of"  # A silent node may run, and only be cut off.
+_RESTORE: Final = (
+    "save the remaining data with `ostraka recover` unless you have a backup, delete the keyspace with --force, and "
+    "restore it"
+)
 
 
 class PlacementProblem(NamedTuple):
@@ -27,7 +30,7 @@ def state_of(view: NodeView) -> str:
     """One of `NODE_STATES`."""
     if view.contact is not Contact.ALIVE:
         return view.contact.value
-    if view.node.state is NodeState.DRAINING:
+    if view.is_draining:
         return "draining"
     return "full" if view.free_share() < FULL_SHARE else "active"
 
@@ -38,35 +41,51 @@ def missing_replicas(overview: Overview) -> dict[GroupId, int]:
     for keyspace in overview.placed_keyspaces:
         possible = overview.possible_replicas(placements.keyspaces[keyspace.number].replicas)
         for group in keyspace.groups:
-            missing[group] = max(possible - len(overview.alive(placements.groups[group].source)), 0)
+            missing[group] = max(possible - len(overview.intact(group, placements.groups[group].source)), 0)
     return missing
 
 
+def stuck_nodes(overview: Overview) -> dict[NodeId, str]:
+    """The full and the draining nodes that can give no more data away, each with the reason."""
+    nodes = overview.nodes.items()
+    return obstacles(overview, [node for node, view in nodes if view.is_draining or state_of(view) == "full"])
+
+
 def problems(overview: Overview) -> Iterator[PlacementProblem]:
-    """All problems of placed keyspaces, the worst first."""
+    """All problems of the placement, the worst first."""
     groups = overview.placements.groups
-    if not groups:
+    yield from _stranded(overview)
+    if not groups and not (overview.buckets and overview.has_data_nodes):
         return
     if overview.is_cut_off:
         advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
         yield PlacementProblem("most nodes don't report to the answering member, so no replica is moved", advice)
         return
     lost = [each for each in groups if not overview.may_have_quorum(groups[each])]
-    if lost:
-        advice = f"{_CHECK} {_absent(overview, lost)}; if disks are lost, restore a backup, or use `ostraka recover`"
-        yield PlacementProblem(f"there is no quorum in {_groups(lost)}", advice, outage=True)
+    if down := [each for each in lost if _absent(overview, [each])]:
+        advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {_RESTORE}"
+        yield PlacementProblem(f"there is no quorum in {_groups(down)}", advice, outage=True)
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
         absent = _absent(overview, weak)
         advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
         yield PlacementProblem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
-    holders = {node for each in groups.values() for node in each.nodes}
-    burdened = [
-        view for node, view in overview.nodes.items() if node in holders and state_of(view) in ("full", "draining")
-    ]
-    if burdened and not any(each.is_changing for each in groups.values()) and not plan(overview):
-        advice = f"add a machine, or delete data; a node needs free disk space, and has at most {MAX_GROUPS} groups"
-        for view in burdened:
-            yield PlacementProblem(f"{view.name} is {state_of(view)}, and no other node can take its replicas", advice)
+    if overview.has_data_nodes and (dead := dead_owners(overview)) and (reason := drop_obstacle(overview)):
+        advice = f"{_CHECK} {overview.names(dead)}, or add a node; if a disk is lost: `ostraka bucket ring --drop ID`"
+        yield PlacementProblem(f"the buckets of dead nodes are not restored, since {reason}", advice)
+    for node, reason in stuck_nodes(overview).items():
+        what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
+        yield PlacementProblem(what, "start or add a node, or delete data or a keyspace")
+    for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
+        what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
+        yield PlacementProblem(what, "check its disk, and that it reaches the peer URLs of all other nodes")
+
+
+def _stranded(overview: Overview) -> Iterator[PlacementProblem]:
+    for keyspace in overview.keyspaces:
+        groups = {each for each in keyspace.groups if not overview.alive([overview.usage_of(each).leader])}
+        if nodes := [node for node, view in overview.nodes.items() if groups.intersection(view.damaged)]:
+            what = f"the keyspace {keyspace.name} has too few replicas to repair the log of {overview.names(nodes)}"
+            yield PlacementProblem(what, _RESTORE, outage=True)
 
 
 def _absent(overview: Overview, groups: Sequence[GroupId]) -> str:

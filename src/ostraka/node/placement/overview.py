@@ -9,10 +9,16 @@ from typing import Final
 import msgspec
 
 from ostraka.database.commands import Keyspace, Node, NodeState
+from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.placement import Placement, Placements
 
 UNKNOWN_ROOM: Final = 1 << 60  # The room of a node that has not reported it.
+FULL_SHARE: Final = 0.1
+"""A node gives replicas away if less than this part of its capacity is free."""
+ROOMY_SHARE: Final = 0.2
+"""A node gets a replica for the sake of balance only if this part of its capacity stays free."""
+NO_RING: Final = Ring(0, ())
 
 
 class Contact(StrEnum):
@@ -24,7 +30,7 @@ class Contact(StrEnum):
 
 
 class NodeView(msgspec.Struct, frozen=True):
-    """A data node or a member that was not removed. `size`, `room`: see `wire.Usage`."""
+    """A data node or a member that was not removed. `wire.Usage` explains the reported fields."""
 
     node: Node
     contact: Contact = Contact.ALIVE
@@ -32,6 +38,8 @@ class NodeView(msgspec.Struct, frozen=True):
     size: int = 0
     room: int = UNKNOWN_ROOM
     is_learner: bool = False
+    damaged: tuple[GroupId, ...] = ()
+    bucket_size: int = 0
 
     @property
     def name(self) -> str:
@@ -41,6 +49,10 @@ class NodeView(msgspec.Struct, frozen=True):
     def takes_replicas(self) -> bool:
         """True unless the operator keeps replicas away from this node."""
         return self.node.state is NodeState.ACTIVE and not self.is_learner
+
+    @property
+    def is_draining(self) -> bool:
+        return self.node.state is NodeState.DRAINING
 
     def free_share(self, added: int = 0) -> float:
         """The part of the node's capacity that is free after it has taken this many bytes."""
@@ -62,6 +74,13 @@ class Overview(msgspec.Struct, frozen=True):
     keyspaces: tuple[Keyspace, ...]
     placements: Placements
     usage: dict[GroupId, GroupUsage] = {}
+    stalled: frozenset[tuple[GroupId, NodeId]] = frozenset()  # Group and target of recent moves without progress.
+    buckets: tuple[Bucket, ...] = ()
+    ring: Ring = NO_RING
+
+    @property
+    def has_data_nodes(self) -> bool:
+        return not all(view.node.is_member for view in self.nodes.values())
 
     @property
     def placed_keyspaces(self) -> list[Keyspace]:
@@ -73,7 +92,7 @@ class Overview(msgspec.Struct, frozen=True):
 
         Lost data nodes without replicas don't count. Otherwise they would add up over time, and end all repairs.
         """
-        holders = {node for each in self.placements.groups.values() for node in each.nodes}
+        holders = {node for each in self.placements.groups.values() for node in each.nodes} | self.ring.holders
         needed = {view.node.machine for node, view in self.nodes.items() if node in holders or view.node.is_member}
         heard = {self.nodes[node].node.machine for node in self.alive(self.nodes)}
         return len(heard) < len(needed - heard)
@@ -81,10 +100,15 @@ class Overview(msgspec.Struct, frozen=True):
     def alive(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         return [each for each in nodes if each in self.nodes and self.nodes[each].contact is Contact.ALIVE]
 
+    def intact(self, group: GroupId, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """The nodes that are alive, and whose replicas of this group are not stranded."""
+        return [each for each in self.alive(nodes) if group not in self.nodes[each].damaged]
+
     def may_have_quorum(self, placement: Placement) -> bool:
         """True if most replicas are alive, before or after the change. A removed member runs while groups need it."""
         return any(
-            2 * len([each for each in nodes if each not in self.nodes] + self.alive(nodes)) > len(nodes)
+            2 * len([each for each in nodes if each not in self.nodes] + self.intact(placement.group, nodes))
+            > len(nodes)
             for nodes in (placement.source, placement.target)
         )
 

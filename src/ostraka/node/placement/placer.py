@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -13,6 +13,7 @@ from ostraka.database.commands import (
     Done,
     Keyspace,
     ListNodes,
+    NodeState,
     decode_reply,
     encode,
 )
@@ -40,6 +41,8 @@ class Placer:
         self.reports: Final = Reports(host, catalog, interval)
         self.placements = Placements()
         self.routes: dict[GroupId, tuple[NodeId, ...]] = {}  # The nodes to ask, the preferred leader first.
+        self.has_data_nodes = False
+        self.machines = 0  # The number of machines that take replicas.
         self._host: Final = host
         self._catalog: Final = catalog
         self._interval: Final = interval
@@ -61,9 +64,10 @@ class Placer:
             # A former preferred leader with an older catalog has a lower priority.
             group.set_priority(1 + placement.version if placement.leader == host.identity.member else 0)
         self._reconfigure()
-        self._is_needed = bool(placements.groups) or not all(
-            each.is_member for each in self._catalog.query(ListNodes())
-        )
+        nodes = [each for each in self._catalog.query(ListNodes()) if each.state is not NodeState.REMOVED]
+        self.has_data_nodes = not all(each.is_member for each in nodes)
+        self.machines = len({each.machine for each in nodes if each.state is NodeState.ACTIVE})
+        self._is_needed = bool(placements.groups or placements.full_nodes) or self.has_data_nodes
         if self._is_needed and not self._is_running:
             self._is_running = True
             self.reports.forget()
@@ -75,22 +79,30 @@ class Placer:
             self.reports.forget()
         return self.reports.overview()
 
-    def lacks_space(self, keyspace: Keyspace, alarmed: Sequence[NodeId]) -> bool:
-        """True if this keyspace must refuse puts. `alarmed`: the members with the alarm NOSPACE.
+    def can_move(self, keyspace: Keyspace) -> bool:
+        """True if there are more machines than this keyspace needs."""
+        replication = self.placements.keyspaces.get(keyspace.number)
+        return replication is not None and replication.replicas < self.machines
 
-        A group can lose a minority of full data nodes. But a member must not fail, as the default group needs it.
-        """
+    def lacks_space(self, keyspace: Keyspace, alarmed: Sequence[NodeId]) -> bool:
+        """True if this keyspace must refuse puts. `alarmed`: the members with the alarm NOSPACE."""
         placements = self.placements
-        if not alarmed and not placements.full_nodes:
-            return False
-        members = self._catalog.meta.members.everyone()
-        if keyspace.number not in placements.keyspaces or not set(members).issuperset(alarmed):
+        if not (alarmed or placements.full_nodes) or keyspace.number not in placements.keyspaces:
             return bool(alarmed)
-        return any(
-            not set(alarmed).isdisjoint(each.nodes)
-            or 2 * len(set(placements.full_nodes).intersection(each.source)) >= len(each.source)
-            for each in [placements.groups[group] for group in keyspace.groups]
-        )
+        holders = (node for group in keyspace.groups for node in placements.groups[group].nodes)
+        return self.has_full_node(holders, self.can_move(keyspace), alarmed)
+
+    def has_full_node(self, holders: Iterable[NodeId], can_move: bool, alarmed: Sequence[NodeId]) -> bool:
+        """True if data on these nodes must not grow.
+
+        The planner decides that. An alarm is faster, and counts if the data has no other place, or if the default
+        group would fail with the full members.
+        """
+        members = self._catalog.meta.members.everyone()
+        if not set(members).issuperset(alarmed):  # A client has raised it.
+            return True
+        is_spared = can_move and 2 * len(alarmed) < len(members)
+        return not {*self.placements.full_nodes, *(() if is_spared else alarmed)}.isdisjoint(holders)
 
     def _local_replicas(self) -> list[tuple[Group, Placement]]:
         placed = self.placements.groups
@@ -101,7 +113,7 @@ class Placer:
         if not self._is_needed:
             return
         host.clock.call_at(host.clock.now() + self._interval, partial(host.attempt, self._round))
-        self.reports.send()
+        self.reports.send(self.placements)
         self._reconfigure()
         if self._catalog.role == "leader" and not self._proposed:
             self._plan(self.overview())

@@ -20,14 +20,11 @@ from typing import Final
 from ostraka.database.commands import AddDataGroup, BeginPlacement, Command, Keyspace, SetFullNodes
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import MAX_GROUPS, Placement, ReplicaState
-from ostraka.node.placement.overview import Contact, Overview
+from ostraka.node.placement.overview import FULL_SHARE, ROOMY_SHARE, Contact, Overview
+from ostraka.node.placement.ring import leave_obstacle
 
 MAX_TRANSFERS: Final = 1
 """Maximum number of replicas that a node sends or receives at a time. The repair of a loss may add one more."""
-FULL_SHARE: Final = 0.1
-"""A node gives replicas away if less than this part of its capacity is free."""
-ROOMY_SHARE: Final = 0.2
-"""A node gets a replica for the sake of balance only if this part of its capacity stays free."""
 GROWTH_BYTES: Final = 1 << 20
 GROWTH_ENTRIES_PER_SECOND: Final = 20
 """A keyspace gains groups only if one of its groups has this size, or this load."""
@@ -51,6 +48,14 @@ def first_nodes(overview: Overview, groups: int, replicas: int) -> list[tuple[No
             nodes = found[0]
         found.append(nodes)
     return found
+
+
+def obstacles(overview: Overview, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
+    """The reasons why these nodes can give no more data away. Nodes that can, or that are empty, are left out."""
+    if not nodes or overview.is_cut_off:
+        return dict.fromkeys(nodes, "most nodes don't report")
+    planned = _Plan(overview)
+    return {node: reasons[0] for node in nodes if (reasons := planned.obstacles(node)) and all(reasons)}
 
 
 class _Counts:
@@ -103,11 +108,12 @@ class _Plan:
             self._count(self._keyspace_of[each.group], each.target, 1)
             self._held.update(each.nodes)
         for each in self._movable.values():
-            self._count_transfers(each, each.nodes_in(ReplicaState.JOINING), each.nodes_in(ReplicaState.LEAVING))
+            joining = [node for node in each.nodes_in(ReplicaState.JOINING) if not self._has_stalled(each, node)]
+            self._count_transfers(each, joining, each.nodes_in(ReplicaState.LEAVING))
 
     def make(self) -> list[Command]:
         overview = self._overview
-        full = tuple([node for node, view in self._nodes.items() if not view.room])
+        full = self._full_nodes()
         if full != overview.placements.full_nodes:
             self._commands.append(SetFullNodes(full))
         for each in [each for each in self._movable.values() if each.is_changing]:
@@ -128,12 +134,47 @@ class _Plan:
 
     # Enough replicas, and free disk.
 
+    def _full_nodes(self) -> tuple[NodeId, ...]:
+        """The nodes that must get no more puts.
+
+        Others without room use up their reserve while their data moves away. If they fail, their groups go on.
+        """
+        full = [node for node, view in self._nodes.items() if not view.room and view.contact is not Contact.DEAD]
+        sources = [set(each.source) for each in self._overview.placements.groups.values()]
+        needed = {node for each in sources if 2 * len(each.intersection(full)) >= len(each) for node in each}
+        return tuple([node for node in full if node in needed or any(self.obstacles(node))])
+
+    def obstacles(self, node: NodeId) -> list[str]:
+        """For each replica of a node, and for its part of the buckets: the reason why it can't leave now, or ""."""
+        overview = self._overview
+        found = [self._obstacle(each, node) for each in overview.placements.groups.values() if node in each.nodes]
+        return [*found, leave_obstacle(overview, node)] if node in overview.ring.holders else found
+
+    def _obstacle(self, placement: Placement, node: NodeId) -> str:
+        group, others = placement.group, [each for each in placement.target if each != node]
+        if not self._overview.may_have_quorum(placement):
+            return f"group {group} has no quorum"
+        if any(self._has_stalled(placement, each) for each in placement.nodes_in(ReplicaState.JOINING)):
+            return f"the move of group {group} makes no progress"
+        is_spare = node not in placement.target or len(others) >= self._wanted[self._keyspace_of[group]]
+        if is_spare or self._best_targets(placement, others, FULL_SHARE):
+            return ""
+        possible = self._ranked(_NEW_KEYSPACE, others, [each for each in self.usable if each not in placement.nodes])
+        if not possible:
+            return f"no other machine is left for group {group}"
+        example = f"{self._overview.name(possible[0])} {self._refusal(placement, possible[0], FULL_SHARE)}"
+        return f"no other node can take group {group} ({example})"
+
+    def _has_stalled(self, placement: Placement, node: NodeId) -> bool:
+        return (placement.group, node) in self._overview.stalled
+
     def _cancel_if_stuck(self, placement: Placement) -> None:
-        """Go back to the earlier replicas if the change waits for a node that does not answer, or drains."""
+        """Go back to the earlier replicas if the change waits for a node that does not answer, drains or stalls."""
         alive, target = self._overview.alive(placement.nodes), placement.target
         kept = [each for each in target if each in alive or (each in placement.source and each in self._nodes)]
         added = [each.node for each in placement.replicas if each.since == placement.version]
-        kept = [each for each in kept if each in self.usable or each not in added]
+        useless = [each for each in added if each not in self.usable or self._has_stalled(placement, each)]
+        kept = [each for each in kept if each not in useless]
         if len(kept) < len(target) or 2 * len(set(alive) & set(target)) <= len(target):
             kept += [each for each in alive if each not in target]
             if kept and tuple(kept) != target:
@@ -143,7 +184,7 @@ class _Plan:
         """Remove, add or replace one replica, if their number is wrong, or a node can't keep its replica."""
         nodes, wanted = placement.nodes, self._wanted[self._keyspace_of[placement.group]]
         worst = max(nodes, key=lambda node: self._need_to_leave(placement, node))
-        others, flaw = [node for node in nodes if node != worst], self._flaw(worst)
+        others, flaw = [node for node in nodes if node != worst], self._flaw(worst, nodes)
         if len(nodes) > wanted:
             if 2 * len(self._overview.alive(others)) <= len(others):  # The group would stop.
                 worst = min((worst, *others), key=lambda node: bool(self._overview.alive([node])))
@@ -151,13 +192,13 @@ class _Plan:
             self._begin(placement, others, f"the keyspace has {wanted} replicas")
         elif flaw and (targets := self._best_targets(placement, others, FULL_SHARE)):
             self._move(placement, others, targets, f"{self._overview.name(worst)} {flaw}")
-        elif worst not in self._nodes and others:
+        elif (worst not in self._nodes or self._shares_machine(worst, nodes)) and others:
             self._begin(placement, others, f"{self._overview.name(worst)} {flaw}")
         elif len(nodes) < wanted:
             self._move(placement, nodes, self._best_targets(placement, nodes, FULL_SHARE), "a replica is missing")
 
-    def _flaw(self, node: NodeId) -> str:
-        """The reason why this node must give its replicas away, or ""."""
+    def _flaw(self, node: NodeId, group: Sequence[NodeId] = ()) -> str:
+        """The reason why this node must give its replicas away, or that of a group on these nodes, or ""."""
         view = self._nodes.get(node)
         if view is None:
             return "was removed"
@@ -165,12 +206,18 @@ class _Plan:
             return "is dead"
         if not view.takes_replicas:
             return "drains"
+        if self._shares_machine(node, group):  # A move between two processes was canceled.
+            return "shares its machine with another replica"
         return "is full" if view.free_share(-self._outgoing[node]) < FULL_SHARE else ""
+
+    def _shares_machine(self, node: NodeId, group: Sequence[NodeId]) -> bool:
+        machines = [self._nodes[each].node.machine for each in group if each in self._nodes]
+        return machines.count(self._nodes[node].node.machine) > 1
 
     def _need_to_leave(self, placement: Placement, node: NodeId) -> tuple[object, ...]:
         is_gone, is_down = node not in self._nodes, not self._overview.alive([node])
         count = self._replicas.of(self._keyspace_of[placement.group], node)
-        return is_gone, bool(self._flaw(node)), is_down, self._in_zone(node, placement.nodes), count
+        return is_gone, bool(self._flaw(node, placement.nodes)), is_down, self._in_zone(node, placement.nodes), count
 
     # Zones, groups, and even counts.
 
@@ -269,17 +316,24 @@ class _Plan:
         self, placement: Placement, others: Sequence[NodeId], free_share: float, among: Sequence[NodeId] | None = None
     ) -> list[NodeId]:
         """The nodes that are equally good for a replica beside these others. `free_share` must be left there."""
-        size, keyspace = self._overview.usage_of(placement.group).size, self._keyspace_of[placement.group]
-        fitting = [
-            node
-            for node in (self._targets if among is None else among)
-            if node not in placement.nodes
-            and self._held[node] < MAX_GROUPS
-            and self._nodes[node].free_share(self._incoming[node] + size) >= free_share
-        ]
+        keyspace, among = self._keyspace_of[placement.group], self._targets if among is None else among
+        fitting = [node for node in among if not self._refusal(placement, node, free_share)]
         ranked = self._ranked(keyspace, others, fitting)
         ranks = [(self._in_zone(node, others), self._replicas.of(keyspace, node)[0]) for node in ranked]
         return [node for node, rank in zip(ranked, ranks, strict=True) if rank == ranks[0]]
+
+    def _refusal(self, placement: Placement, node: NodeId, free_share: float) -> str:
+        """The reason why this node can't get a replica of a group, or ""."""
+        if node in placement.nodes:
+            return "has it already"
+        if self._nodes[node].contact is not Contact.ALIVE:
+            return "does not answer"
+        if self._held[node] >= MAX_GROUPS:
+            return f"has the maximum of {MAX_GROUPS} groups"
+        if self._has_stalled(placement, node):
+            return "got no data in the last attempt"
+        size = self._incoming[node] + self._overview.usage_of(placement.group).size
+        return "" if self._nodes[node].free_share(size) >= free_share else "has too little room"
 
     def _ranked(self, keyspace: int, others: Sequence[NodeId], among: Iterable[NodeId]) -> list[NodeId]:
         """The nodes on other machines, the best first.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ostraka.database.commands import ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
-from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
-from ostraka.model.placement import REPAIR_AFTER
+from ostraka.database.commands import ListBuckets, ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
+from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
+from ostraka.model.placement import REPAIR_AFTER, Placements, ReplicaState
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.placement.overview import UNKNOWN_ROOM, Contact, GroupUsage, NodeView, Overview
+from ostraka.node.placement.overview import NO_RING, UNKNOWN_ROOM, Contact, GroupUsage, NodeView, Overview
 from ostraka.transport import wire
 
 MISSED_REPORTS: Final = 5
@@ -18,6 +18,10 @@ MISSED_WITHOUT_LINK: Final = 2
 """The number of missed reports after which a node is silent: with a connection, and without one."""
 REPORTS_PER_MEASUREMENT: Final = 10
 """The number of reports with the same sizes of groups. A measurement may read rows."""
+STALLED_REPORTS = 60
+"""The number of reports without progress after which a move is given up."""
+AVOIDED_REPORTS = 300
+"""The number of reports for which that group then avoids the target of the move."""
 
 _UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 
@@ -26,21 +30,25 @@ class Reports:
     """Sends this node's reports, and keeps those of the others."""
 
     def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
-        # The server sets these two.
+        # The server sets these three.
         self.repair_after = REPAIR_AFTER
         self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
+        self.counted_size: Callable[[int], int] = lambda size: size  # The room that files of this size take.
+        self.buckets: Callable[[], tuple[int, bool]] = lambda: (0, False)  # Their size, and True if data is lacking.
         self._host: Final = host
         self._catalog: Final = catalog
         self._interval: Final = interval
         self._last: Final[dict[NodeId, tuple[Instant, wire.Usage]]] = {}
         self._usage: Final[dict[GroupId, GroupUsage]] = {}
         self._applied: dict[GroupId, Index] = {}  # Of the groups that this node led at its last report.
+        self._progress: dict[tuple[GroupId, NodeId, int, int | None], Instant] = {}  # See `_find_stalled`.
+        self._stalled: dict[tuple[GroupId, NodeId], Instant] = {}  # With the time until which each is avoided.
         self._sent = 0
         self._sent_at: Instant = 0
         self._cut_off_at: Instant = host.clock.now()  # The waiting time for a repair begins no earlier.
         host.links.handlers[wire.Usage] = self._received
 
-    def send(self) -> None:
+    def send(self, placements: Placements) -> None:
         """Report to all members. Call this once in each interval."""
         host, now = self._host, self._host.clock.now()
         groups = [each for each in host.groups.values() if each.role == "leader" and each is not self._catalog]
@@ -49,10 +57,17 @@ class Reports:
         for group in groups:
             entries = group.applied - self._applied.get(group.id, group.applied)
             is_known = group.id in self._applied and group.id in self._usage and self._sent % REPORTS_PER_MEASUREMENT
-            size = self._usage[group.id].size if is_known else group.live_size()
+            size = self._usage[group.id].size if is_known else self.counted_size(group.live_size())
             led[group.id] = size, entries * SECOND // max(now - self._sent_at, self._interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
-        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led)
+        progress = {
+            each.id: each.applied + each.snapshots.pulled_pieces
+            for each in host.groups.values()
+            if each.id in placements.groups and host.identity.member not in placements.groups[each.id].source
+        }
+        bucket_size, lacks_data = self.buckets()
+        damaged = [each.id for each in host.groups.values() if each.is_stranded] + [BUCKETS] * lacks_data
+        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), self.counted_size(bucket_size))
         self._received(host.identity.member, usage)
         for member in self._catalog.meta.members.everyone():
             if member != host.identity.member:
@@ -67,10 +82,28 @@ class Reports:
         """The nodes and groups, as this member sees them now."""
         query = self._catalog.query
         nodes = {each.id: self._view(each) for each in query(ListNodes()) if each.state is not NodeState.REMOVED}
-        overview = Overview(nodes, query(ListKeyspaces()), query(ListPlacements()), dict(self._usage))
+        keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
+        usage, stalled = dict(self._usage), self._find_stalled(placements)
+        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, known.ring or NO_RING)
         if overview.is_cut_off:
             self._cut_off_at = self._host.clock.now()
         return overview
+
+    def _find_stalled(self, placements: Placements) -> frozenset[tuple[GroupId, NodeId]]:
+        """Note since when each joining replica has reported the same progress. Returns `Overview.stalled`."""
+        now = self._host.clock.now()
+        states = [
+            (group, node, each.version, self._last[node][1].progress.get(group))
+            for group, each in placements.groups.items()
+            for node in each.nodes_in(ReplicaState.JOINING)
+            if node in self._last
+        ]
+        self._progress = {state: self._progress.get(state, now) for state in states}
+        self._stalled = {move: until for move, until in self._stalled.items() if now < until}
+        for (group, node, _, _), since in self._progress.items():
+            if now - since >= STALLED_REPORTS * self._interval:
+                self._stalled[group, node] = now + AVOIDED_REPORTS * self._interval
+        return frozenset(self._stalled)
 
     def _view(self, node: Node) -> NodeView:
         now = self._host.clock.now()
@@ -82,7 +115,9 @@ class Reports:
         else:
             contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT
         is_learner = node.id in self._catalog.meta.members.learners
-        return NodeView(node, contact, now - heard, usage.size, usage.room, is_learner)
+        return NodeView(
+            node, contact, now - heard, usage.size, usage.room, is_learner, usage.damaged, usage.bucket_size
+        )
 
     def _received(self, node: NodeId, usage: wire.Usage) -> None:
         before = self._last.get(node, (0, _UNKNOWN))[1]

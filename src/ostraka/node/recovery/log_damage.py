@@ -3,6 +3,9 @@
 If the log is damaged before its tail, it is set aside, and each group recovers its part from the other members
 (`consensus.raft.log_recovery`, docs/decisions/0006). The same happens if the state that the log continues is lost, or
 if other members report that the disk is an older copy (`node.recovery.rollback`).
+
+Only the default group can refuse the start. A keyspace's replica without a quorum of others is *stranded*: it neither
+votes nor serves, the node reports it, and its other groups go on.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ def _detect_lost_states(host: HostCore, copy: HardStates, own_id: NodeId, replay
     Other groups see the gap before their first entry by themselves. These would take their logs for new ones.
     """
     empty = [each for each in copy.groups if not any(mark for _, mark in replay.get(each, ()))]
-    if not empty or _members(host, DEFAULT_GROUP) is not None:
+    if not empty or _members(host) is not None:
         return
     if not copy.generation and has_all_records(host.disk):
         return  # These groups never had an entry.
@@ -78,10 +81,10 @@ def _detect_lost_states(host: HostCore, copy: HardStates, own_id: NodeId, replay
 
 
 def require_other_quorum(host: HostCore, group_id: GroupId, own_id: NodeId, damage: Corruption) -> None:
-    """Raise Corruption unless the other members are a quorum, which can elect a leader to recover from."""
-    # Buckets, and groups without a state, have the members of the default group.
-    stored = (_members(host, each) for each in (group_id, DEFAULT_GROUP))
-    members = next(filter(None, stored), Members(tuple(host.initial_addresses)))
+    """Raise Corruption if this is the default group, and the other members can't elect a leader to recover from."""
+    if group_id != DEFAULT_GROUP:
+        return
+    members = _members(host) or Members(tuple(host.initial_addresses))
     if not has_quorum_without(members, own_id):
         raise Corruption(
             f"{damage}; the other members are no quorum, so this member can't recover its log from them: restore "
@@ -95,5 +98,5 @@ def has_quorum_without(members: Members, node: NodeId) -> bool:
     return quorum_of(members)({*members.voters, *members.outgoing} - {node})
 
 
-def _members(host: HostCore, group_id: GroupId) -> Members | None:
-    return members_stored(host.store, group_id, stored_descriptor(host.descriptors, group_id))
+def _members(host: HostCore) -> Members | None:
+    return members_stored(host.store, DEFAULT_GROUP, stored_descriptor(host.descriptors, DEFAULT_GROUP))

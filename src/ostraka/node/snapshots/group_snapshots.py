@@ -34,6 +34,7 @@ class GroupSnapshots:
     def __init__(self, host: HostCore, flusher: Flusher, group: Driver, certified: bool) -> None:
         """`certified`: True if snapshots have certified digests."""
         self.applied_bytes = 0  # Size of the entries that were applied since the last snapshot for other members.
+        self.pulled_pieces = 0
         self._host: Final = host
         self._flusher: Final = flusher
         self._group: Final = group
@@ -66,6 +67,7 @@ class GroupSnapshots:
                 self._host.network.send(sender, wire.encode(answer), Channel.BULK)
             case wire.Chunk() | wire.NoChunk():
                 if self._pull is not None:
+                    self.pulled_pieces += isinstance(frame, wire.Chunk)
                     self._pull.received(sender, frame)
 
     # Snapshots for other members.

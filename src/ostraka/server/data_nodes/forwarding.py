@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.api.services import METHODS
+from ostraka.api.services import DATA_NODE, METHODS
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.server.rpc.calls import Rpc
@@ -33,6 +33,7 @@ IDLE_TIMEOUT: Final[Duration] = 10 * SECOND  # A connection without calls is clo
 _LOCAL: Final = frozenset(f"/ostraka.v1.Buckets/{name}" for name in ("Get", "Change", "Scan"))
 _LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
+_STATUS: Final = "/etcdserverpb.Maintenance/Status"
 _METADATA: Final = ("token", "authorization", "hasleader", "ostraka-")  # Beginnings of the keys that members read.
 
 
@@ -47,13 +48,15 @@ class Forwarder:
         self._upstreams: Final[dict[tuple[object, str, NodeId], _Upstream]] = {}
         member.on_stop.append(self._end_streams)
 
-    def router(self, local: Router, defragments: bool) -> Router:
-        """The router for clients. `local` has this node's own handlers. `defragments`: it serves that method, too."""
+    def router(self, local: Router, has_own_port: bool) -> Router:
+        """The router for clients. `local` has this node's own handlers. `has_own_port`: no member shares its port."""
         router = Router()
         router.fields, router.on_error = local.fields, local.on_error
         for path, route in local.routes.items():
-            is_local = path.startswith("/grpc.") or path in _LOCAL or (defragments and path == _DEFRAGMENT)
-            if route.unary is not None:
+            is_local = path.startswith("/grpc.") or path in _LOCAL or (has_own_port and path == _DEFRAGMENT)
+            if route.unary is not None and has_own_port and path == _STATUS:
+                router.unary(path, partial(self._status, route.unary))
+            elif route.unary is not None:
                 router.unary(path, route.unary if is_local else partial(self._unary, route.unary))
             elif route.stream is not None:
                 router.stream(path, route.stream if is_local else partial(self._stream, route.stream))
@@ -68,6 +71,13 @@ class Forwarder:
             if METHODS[relay.rpc.call.path].server_streaming:
                 relay.rpc.refuse(SERVER_STOPPED)
                 relay.outgoing.cancel()
+
+    def _status(self, serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
+        """etcd's clients expect the revision of the default keyspace, so they get the status of a member."""
+        if DATA_NODE in call.metadata:
+            serve(call, message)
+        else:
+            self._unary(serve, call, message)
 
     def _unary(self, serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
         if _needs_no_member(call):

@@ -258,7 +258,9 @@ class Server:
             self.group = self.host.open_group(DEFAULT_GROUP, consensus, machine, self._initial_members, settings)
         self.keyspaces = Keyspaces(self.host, self.group, consensus, settings, config.request_timeout())
         self.keyspaces.placer.reports.repair_after = config.repair_after
-        self.buckets = Buckets(self.host, self.group, time.time_ns, partial(secrets.token_bytes, SESSION_KEY_BYTES))
+        self.buckets = Buckets(
+            self.host, self.group, self.keyspaces, time.time_ns, partial(secrets.token_bytes, SESSION_KEY_BYTES)
+        )
         if config.is_data_node:
             self._directory = CatalogDirectory(self.host, self.group, self._addresses)
             return
@@ -410,7 +412,7 @@ class Server:
 
         forwarder = Forwarder(self.member, self._network, target)
         self._closers.append(forwarder.close)
-        return forwarder.router(router, defragments=bool(self.config.join))
+        return forwarder.router(router, has_own_port=bool(self.config.join))
 
     def _make_regular_backups(self) -> RegularBackups | None:
         if self.config.backups.directory is None:

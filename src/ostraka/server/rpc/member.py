@@ -201,6 +201,20 @@ class Member:
 
     def lacks_space(self, call: ServerCall, size: int, keyspace: OpenKeyspace | None = None) -> bool:
         """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
+        if keyspace is None or self.keyspaces is None:
+            return self._exceeds_quota(call, size) or bool(self.full_members)
+        placer = self.keyspaces.placer
+        if self.quota and not placer.can_move(keyspace.keyspace) and self._exceeds_quota(call, size):
+            return True
+        return placer.lacks_space(keyspace.keyspace, self.full_members)
+
+    def buckets_lack_space(self, call: ServerCall, size: int) -> bool:
+        """The same for a change of a bucket."""
+        if self.buckets is None or self.keyspaces is None or not self.keyspaces.placer.has_data_nodes:
+            return self.lacks_space(call, size)
+        return self.may_lack_space() and self.buckets.lack_space(self.full_members)
+
+    def _exceeds_quota(self, call: ServerCall, size: int) -> bool:
         if self.quota and not self.full_members and self.raises_alarms:
             if size > self._quota_room:
                 for measure in self.on_quota_reached:
@@ -209,9 +223,7 @@ class Member:
                 return True
             self._quota_room -= size
             self._admitted.append((call, size))
-        if keyspace is None or self.keyspaces is None:
-            return bool(self.full_members)
-        return self.keyspaces.placer.lacks_space(keyspace.keyspace, self.full_members)
+        return False
 
     def may_lack_space(self) -> bool:
         """False if `lacks_space` would do nothing."""

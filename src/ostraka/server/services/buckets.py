@@ -210,7 +210,7 @@ class Buckets:
         if rpc.size > most and _content_size(method, ask) > most:
             return TOO_LARGE
         rpc.writes = method == "Change"
-        if rpc.writes and _needs_space(ask.operation) and member.lacks_space(rpc.call, rpc.size):
+        if rpc.writes and _needs_space(ask.operation) and member.buckets_lack_space(rpc.call, rpc.size):
             raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
         try:
             bucket = self._open_bucket(ask.bucket)

@@ -158,6 +158,8 @@ class DiskSpaceMonitor:
         reason = self._why_full(said)
         if keyspaces is not None:
             keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
+            if member.quota:
+                keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
         if not member.raises_alarms:
             said = self._was_raised = bool(reason)
         # This member refuses puts at once. The others do so when they have applied the alarm.

@@ -94,8 +94,9 @@ class BucketClients(RecordedWorkload):
 
     def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets:
         """Start the buckets of a node, before its host starts."""
-        skew = self._skews[node]
-        return Buckets(host, group, lambda: START_TIME_OF_DAY + self._world.now + skew)
+        skew, keyspaces = self._skews[node], self._world.members[node].keyspaces
+        assert keyspaces is not None, "they are opened first"
+        return Buckets(host, group, keyspaces, lambda: START_TIME_OF_DAY + self._world.now + skew)
 
     def _draw_skew(self) -> Duration:
         """The error of a member's time of day. One in four is wrong by up to an hour."""

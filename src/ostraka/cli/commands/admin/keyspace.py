@@ -94,13 +94,14 @@ def delete(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("name")
     parser.add_argument("--yes", action="store_true", help="delete it: the keys can't be restored without a backup")
+    parser.add_argument("--force", action="store_true", help="delete it even if it has lost its quorum for good")
     options = parser.parse_args(arguments)
     if not options.yes:
         parser.error(
             f"this deletes all keys of {options.name}; add --yes to do it, maybe after "
             f"ostraka snapshot save FILE --keyspace {options.name}"
         )
-    request = etcd.KeyspaceDeleteRequest(name=options.name)
+    request = etcd.KeyspaceDeleteRequest(name=options.name, force=options.force)
     lines = [f"keyspace {options.name} is deleted"]
     table: Table = (("name",), lambda reply: [(options.name,)])
     return send_request(options, "/ostraka.v1.Keyspaces/Delete", request, lambda reply: lines, table)

@@ -17,6 +17,7 @@ from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.text import printable
 
 POLL_INTERVAL: Final = 0.5  # Seconds between two questions for the progress.
+OBSTACLE_TIMEOUT = 15.0  # Seconds for which a drain may be blocked, as by a restart, before the command gives up.
 
 _SERVICE: Final = "/ostraka.v1.Nodes"
 
@@ -85,6 +86,7 @@ def _done(options: argparse.Namespace, reply: Any, state: str) -> int:
 def _wait_until_drained(client: Client, node: int, options: argparse.Namespace) -> None:
     """Print each change of the progress. Raises OstrakaError."""
     shown: list[str] = []
+    unblocked_at = time.monotonic()
     while True:
         try:
             reply = call_when_ready(
@@ -105,6 +107,14 @@ def _wait_until_drained(client: Client, node: int, options: argparse.Namespace) 
             if line not in shown and not options.output:
                 print(printable(line), flush=True)
         shown = lines
+        obstacle = next((each.obstacle for each in reply.nodes if each.id == node), "")
+        if not obstacle:
+            unblocked_at = time.monotonic()
+        elif time.monotonic() - unblocked_at >= OBSTACLE_TIMEOUT:
+            raise Refused(
+                f"the node is not drained, since {obstacle}: start or add a node, or delete data or a keyspace; the "
+                f"draining then continues, unless you run `ostraka node drain {options.node} --cancel`"
+            )
         time.sleep(POLL_INTERVAL)
 
 

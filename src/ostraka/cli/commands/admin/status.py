@@ -6,16 +6,18 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
+from urllib.parse import unquote
 
 from rich.filesize import decimal
 
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, ENGINE, VERSION
-from ostraka.cli.connection import open_client
+from ostraka.api.services import BUILD, DATA_NODE, ENGINE, VERSION
+from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.errors import OstrakaError
 
+_STATUS = "/etcdserverpb.Maintenance/Status"
 _MEMBER_COLUMNS = ("endpoint", "name", "id", "engine", "version")
 _COLUMNS = (*_MEMBER_COLUMNS, "size", "leads", "term", "index", "applied", "errors", "build")
 _TRAILERS = {"build": BUILD, "engine": ENGINE, "ostraka_version": VERSION}  # etcd and older members send none.
@@ -29,8 +31,11 @@ def status(arguments: Sequence[str]) -> int:
     for endpoint in options.endpoints:
         try:
             with open_client(options, [endpoint]) as client:
-                reply, trailers = client.call_with_trailers("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
-                if reply.header.member_id not in names:
+                call = calls_of(client).call_with_trailers(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
+                reply, trailers = wait_for(client, call)
+                if DATA_NODE in trailers:
+                    names[reply.header.member_id] = unquote(trailers[DATA_NODE])
+                elif reply.header.member_id not in names:
                     with suppress(OstrakaError):  # A learner refuses this call. Another endpoint may know its name.
                         listed = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest())
                         names |= {each.ID: each.name for each in listed.members}

@@ -6,10 +6,11 @@ import re
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
+from urllib.parse import quote
 
 from ostraka import __version__
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, ENGINE, VERSION
+from ostraka.api.services import BUILD, DATA_NODE, ENGINE, VERSION
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -18,6 +19,7 @@ from ostraka.database.commands import (
     AlarmSet,
     DatabaseStatus,
     Failure,
+    FindNode,
     ReadStatus,
     SetAlarm,
 )
@@ -88,6 +90,9 @@ class Maintenance:
     def _status_with_build(self, rpc: Rpc, ask: Any) -> Result:
         """Answer with the status. etcd's reply has no fields for build, engine and version: the trailers name them."""
         trailers = [(BUILD, BUILD_NAME), (ENGINE, self.member.group.engine_name), (VERSION, __version__)]
+        own = self.member.query(FindNode(self.member.id)) if DATA_NODE in rpc.call.metadata else None
+        if own is not None and not own.is_member:
+            trailers.append((DATA_NODE, quote(own.name)))
         rpc.call.reply_trailers = lambda: metadata_block(trailers)
         return self.status()
 

@@ -12,7 +12,6 @@ from ostraka.database.cluster.placement import replica_counts
 from ostraka.database.commands import (
     VERSION_12,
     Failure,
-    ListBuckets,
     ListNodes,
     Node,
     NodeState,
@@ -21,7 +20,7 @@ from ostraka.database.commands import (
 )
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import Placements, ReplicaState
-from ostraka.node.placement.findings import missing_replicas, problems, state_of
+from ostraka.node.placement.findings import missing_replicas, problems, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root
@@ -52,7 +51,7 @@ class NodesService:
         overview = overview_of(self.member)
         groups = [*_groups(overview)]
         response = etcd.NodeListResponse(
-            nodes=_nodes(overview, Counter(each.leader for each in groups), self._ring()),
+            nodes=_nodes(overview, Counter(each.leader for each in groups)),
             groups=groups,
             findings=[each._asdict() for each in problems(overview)],
         )
@@ -71,7 +70,7 @@ class NodesService:
         overview = overview_of(self.member)
         if further := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
             return refusal(f"its further processes would end with it: first remove {overview.names(further)}")
-        can_go = node.id not in self._ring() and _can_go(overview, node)
+        can_go = node.id not in overview.ring.holders and _can_go(overview, node)
         can_go = can_go or node.state is NodeState.REMOVED
         return (yield from self._set_state(node, NodeState.REMOVED if can_go else NodeState.DRAINING))
 
@@ -90,27 +89,10 @@ class NodesService:
             raise CallRefused(refusal("several nodes have this name: give the id that `ostraka nodes` shows"))
         return (present or found)[0]
 
-    def _ring(self) -> set[NodeId]:
-        """The nodes that store data of buckets."""
-        ring = self.member.read(ListBuckets()).ring
-        return set() if ring is None else {each.member for each in (*ring.members, *ring.before)}.difference(ring.lost)
-
-    def _ring_objection(self, overview: Overview, node: Node) -> str:
-        """The reason why this node could not hand its buckets over, or ""."""
-        ring = self._ring()
-        if node.id not in ring:
-            return ""
-        if not overview.alive([node.id]):
-            return f"it stores buckets, and does not answer: start it, or run `ostraka bucket ring --drop {node.id:x}`"
-        others = [each for each in ring - {node.id} if each in overview.nodes and overview.nodes[each].takes_replicas]
-        if any(len(others) < each.replicas for each in self.member.read(ListBuckets()).buckets):
-            return "too few nodes would be left for the replicas of the buckets: first add a node"
-        return ""
-
     def _set_state(self, node: Node, state: NodeState) -> Steps[Result]:
         overview = overview_of(self.member)
         if state is NodeState.DRAINING and (
-            reason := _drain_objection(overview, node) or self._ring_objection(overview, node)
+            reason := _drain_objection(overview, node) or _ring_objection(overview, node)
         ):
             return refusal(reason)
         done = yield Propose(SetNodeState(node.id, state))
@@ -155,7 +137,7 @@ def _drain_objection(overview: Overview, node: Node) -> str:
             if node.id in each.nodes and not overview.may_have_quorum(each):
                 return (
                     f"group {each.group} of the keyspace {keyspace.name} has no quorum, so it can't move: start "
-                    f"{overview.names(each.nodes)}, or delete the keyspace"
+                    f"{overview.names(each.nodes)}, or delete the keyspace with --force"
                 )
             if node.id in each.target and machines < min(wanted, len(each.target)):
                 return (
@@ -165,8 +147,21 @@ def _drain_objection(overview: Overview, node: Node) -> str:
     return ""
 
 
-def _nodes(overview: Overview, leaders: Counter[NodeId], ring: set[NodeId]) -> Iterator[Any]:
-    replicas = replica_counts(overview.placements)
+def _ring_objection(overview: Overview, node: Node) -> str:
+    """The reason why this node could not hand its buckets over, or ""."""
+    ring = overview.ring.holders
+    if node.id not in ring:
+        return ""
+    if not overview.alive([node.id]):
+        return f"it stores buckets, and does not answer: start it, or run `ostraka bucket ring --drop {node.id:x}`"
+    others = [each for each in ring - {node.id} if each in overview.nodes and overview.nodes[each].takes_replicas]
+    if any(len(others) < each.replicas for each in overview.buckets):
+        return "too few nodes would be left for the replicas of the buckets: first add a node"
+    return ""
+
+
+def _nodes(overview: Overview, leaders: Counter[NodeId]) -> Iterator[Any]:
+    replicas, ring, stuck = replica_counts(overview.placements), overview.ring.holders, stuck_nodes(overview)
     for view in sorted(overview.nodes.values(), key=lambda view: (view.node.zone, view.name)):
         node = view.node
         yield etcd.NodeInfo(
@@ -182,8 +177,9 @@ def _nodes(overview: Overview, leaders: Counter[NodeId], ring: set[NodeId]) -> I
             bytes=view.size,
             free_bytes=0 if view.room == UNKNOWN_ROOM else view.room,
             silent_seconds=0 if overview.alive([node.id]) else view.silence // SECOND,
-            draining=node.state is NodeState.DRAINING,
+            draining=view.is_draining,
             stores_buckets=node.id in ring,
+            obstacle=stuck.get(node.id, ""),
         )
 
 

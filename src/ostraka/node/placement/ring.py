@@ -1,0 +1,98 @@
+"""The planner of the buckets' ring: a pure function from an overview of the cluster to the next ring.
+
+New nodes join the ring, and draining ones leave it. In a cluster with data nodes, full nodes leave it, too, and dead
+ones are dropped. Both join again, without their earlier data, when they answer and have room.
+
+A dead node may only be cut off, and still have clients. So it is dropped only if the absent owners of each partition
+are fewer than durable W. Then the other owners have each acknowledged write, and the absent ones can complete no more.
+
+Evidence: tests/node/placement/test_ring.py.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+
+from ostraka.buckets.placement import PARTITIONS, preference
+from ostraka.buckets.ring_changes import followed, without_dead
+from ostraka.model.buckets import Ring, RingMember
+from ostraka.model.ids import BUCKETS, NodeId
+from ostraka.node.placement.overview import FULL_SHARE, ROOMY_SHARE, Contact, Overview
+
+
+def next_ring(overview: Overview, candidates: Sequence[RingMember], everyone: Sequence[NodeId]) -> Ring | None:
+    """The ring to propose now, or None. `followed` explains the arguments."""
+    ring = overview.ring
+    if overview.has_data_nodes:
+        if overview.is_cut_off:
+            return None
+        if (dead := dead_owners(overview)) and not drop_obstacle(overview):
+            return without_dead(ring, dead)
+        candidates = _with_room(overview, candidates)
+    leaving: list[NodeId] = []
+    for view in [overview.nodes[each.member] for each in ring.members if each.member in overview.nodes]:
+        is_full = overview.has_data_nodes and view.free_share() < FULL_SHARE and not _absent(overview)
+        if (is_full or view.is_draining) and _can_spare(overview, [*leaving, view.node.id]):
+            leaving.append(view.node.id)
+    return followed(ring, candidates, everyone, leaving)
+
+
+def dead_owners(overview: Overview) -> list[NodeId]:
+    return [node for node in _absent(overview) if overview.nodes[node].contact is Contact.DEAD]
+
+
+def drop_obstacle(overview: Overview) -> str:
+    """The reason why the dead nodes must stay in the ring, or ""."""
+    ring = overview.ring
+    lacking = {node for node, view in overview.nodes.items() if BUCKETS in view.damaged}.union(ring.lost)
+    complete = set(overview.alive(overview.nodes)) - lacking
+    orders = [preference(ring.before or ring.members, each) for each in range(PARTITIONS)]
+    for bucket in overview.buckets:
+        if any(len(set(order[: bucket.replicas]) - complete) >= bucket.durable_write for order in orders):
+            return f"the others may lack writes to the bucket {bucket.name}, whose durable W is {bucket.durable_write}"
+    return "" if _can_spare(overview, dead_owners(overview)) else "too few other nodes have room for the buckets"
+
+
+def leave_obstacle(overview: Overview, node: NodeId) -> str:
+    """The reason why this node can't hand over its part of the buckets now, or ""."""
+    if absent := _absent(overview):
+        return f"the handover of buckets waits for {overview.names(absent)}"
+    return "" if _can_spare(overview, [node]) else "too few other nodes have room for the buckets"
+
+
+def _absent(overview: Overview) -> list[NodeId]:
+    return [node for node in sorted(overview.ring.holders) if node in overview.nodes and not overview.alive([node])]
+
+
+def _can_spare(overview: Overview, nodes: Collection[NodeId]) -> bool:
+    """True if the other members of the ring are enough for all replicas, and have room for them."""
+    others = [each for each in overview.ring.members if each.member not in nodes]
+    return len(others) >= _replicas(overview) and not _overfilled(overview, others, FULL_SHARE)
+
+
+def _with_room(overview: Overview, candidates: Sequence[RingMember]) -> list[RingMember]:
+    """The candidates without the new ones that don't answer, or that would soon be full."""
+    ring = overview.ring
+    known = {each.member for each in ring.members}.union(ring.left)
+    new = [each for each in candidates if each.member not in known and overview.alive([each.member])]
+    while new and (overfilled := _overfilled(overview, [*ring.members, *new], ROOMY_SHARE) - known):
+        new = [each for each in new if each.member not in overfilled]
+    return [each for each in candidates if each.member in known or each in new]
+
+
+def _overfilled(overview: Overview, members: Sequence[RingMember], free_share: float) -> set[NodeId]:
+    """The nodes that would gain partitions in a ring of these members, and keep less than this share free."""
+    nodes = overview.nodes
+    now, then = (_partitions(each, _replicas(overview)) for each in (overview.ring.members, members))
+    size = sum(nodes[node].bucket_size for node in now if node in nodes) // now.total()
+    gains = (then - now).items()
+    return {node for node, count in gains if node in nodes and nodes[node].free_share(count * size) < free_share}
+
+
+def _partitions(members: Sequence[RingMember], replicas: int) -> Counter[NodeId]:
+    return Counter(node for each in range(PARTITIONS) for node in preference(members, each)[:replicas])
+
+
+def _replicas(overview: Overview) -> int:
+    return max([each.replicas for each in overview.buckets], default=1)

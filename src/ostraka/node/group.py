@@ -98,7 +98,7 @@ class Group(Driver):
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
-        self.is_stranded = False  # True if its log is damaged, and the other replicas are no quorum to recover it from.
+        self._was_stranded = False
         self._has_renounced = False
         self._make_machine: Final = machine
         self.engine_name: Final = consensus.name
@@ -559,17 +559,17 @@ class Group(Driver):
     def _log_recovered(self, effect: effects.LogRecovered) -> None:
         if self.is_recovering_log() or any(type(event) is events.LogLost for event in self.inbox):
             return  # Another loss was reported meanwhile.
-        self.log_damage, self.is_stranded = "", False
+        self.log_damage = ""
         self._host.say("this member has recovered its log: it votes and serves again")
 
     def _strand(self, effect: effects.Stranded) -> None:
         if self.id == DEFAULT_GROUP:
             raise stranded_error(self.log_damage, [each for each in effect.recovering if each != self.ids.own])
-        if not self.is_stranded:
-            self.is_stranded = True
+        if not self._was_stranded:
+            self._was_stranded = True
             self._host.say(
                 f"{self.log_damage}: group {self.id} of a sharded keyspace has no quorum of undamaged replicas, so it "
-                "does not serve: `ostraka doctor` names the next step"
+                "does not serve: delete the keyspace with --force, and restore it (see docs/scaling.md)"
             )
 
     def _discarded(self, effect: effects.Discarded) -> None:

@@ -306,8 +306,7 @@ def test_a_log_that_no_other_replicas_can_repair_stops_only_its_keyspace(by_hand
     old = cluster.kill(4)
     files = {name: bytes(len(data)) if name.startswith("wal-") else data for name, data in old.disk.files.items()}
     node = cluster.start(4, files, old.store)
-    cluster.until(lambda: any("`ostraka doctor`" in line for line in node.said))
-    cluster.wait(2)
+    cluster.wait(12)
     assert findings(cluster) == ["the keyspace orders has too few replicas to repair the log of 4"]
     assert not node.failures and not node.default.log_damage and not cluster.leader(GROUP)
     cluster.do(c.DeleteClosedKeyspace("orders", 1, 0))

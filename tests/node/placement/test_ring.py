@@ -84,6 +84,7 @@ def test_the_partitions_of_a_dead_node_are_restored_and_it_returns_as_a_new_one(
         node.keyspaces.placer.reports.repair_after = 3 * SECOND
     dead = cluster.kill(7)
     wait_for_ring(cluster, 1, 2, 3)
+    cluster.wait(0.1)
     assert ask(cluster, 1, Get(1, cluster.key, read=3)).value == 1
     add(cluster, 1, cluster.key)
     cluster.start(7, dead.disk.files, dead.store)

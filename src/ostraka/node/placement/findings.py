@@ -81,11 +81,15 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
 
 
 def _stranded(overview: Overview) -> Iterator[PlacementProblem]:
-    for keyspace in overview.keyspaces:
-        groups = {each for each in keyspace.groups if not overview.alive([overview.usage_of(each).leader])}
-        if nodes := [node for node, view in overview.nodes.items() if groups.intersection(view.damaged)]:
-            what = f"the keyspace {keyspace.name} has too few replicas to repair the log of {overview.names(nodes)}"
-            yield PlacementProblem(what, _RESTORE, outage=True)
+    """Keyspaces with a group whose undamaged replicas are no quorum. A damaged one may not know its configuration."""
+    for keyspace in overview.placed_keyspaces:
+        for group in keyspace.groups:
+            nodes = overview.placements.groups[group].source
+            damaged = set(overview.alive(nodes)).difference(overview.intact(group, nodes))
+            if damaged and 2 * len(damaged) >= len(nodes) and not overview.alive([overview.usage_of(group).leader]):
+                what = f"the keyspace {keyspace.name} has too few replicas to repair the log of"
+                yield PlacementProblem(f"{what} {overview.names(damaged)}", _RESTORE, outage=True)
+                break
 
 
 def _absent(overview: Overview, groups: Sequence[GroupId]) -> str:

@@ -101,7 +101,7 @@ class Overview(msgspec.Struct, frozen=True):
         return [each for each in nodes if each in self.nodes and self.nodes[each].contact is Contact.ALIVE]
 
     def intact(self, group: GroupId, nodes: Iterable[NodeId]) -> list[NodeId]:
-        """The nodes that are alive, and whose replicas of this group are not stranded."""
+        """The nodes that are alive, and whose replicas of this group have their logs."""
         return [each for each in self.alive(nodes) if group not in self.nodes[each].damaged]
 
     def may_have_quorum(self, placement: Placement) -> bool:

@@ -66,7 +66,8 @@ class Reports:
             if each.id in placements.groups and host.identity.member not in placements.groups[each.id].source
         }
         bucket_size, lacks_data = self.buckets()
-        damaged = [each.id for each in host.groups.values() if each.is_stranded] + [BUCKETS] * lacks_data
+        damaged = [each.id for each in host.groups.values() if each.log_damage and not each.leader]
+        damaged += [BUCKETS] if lacks_data else []
         usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), self.counted_size(bucket_size))
         self._received(host.identity.member, usage)
         for member in self._catalog.meta.members.everyone():

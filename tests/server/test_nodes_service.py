@@ -69,7 +69,8 @@ def test_a_node_drains_only_if_enough_machines_are_left():
     world.drain(f"{OTHER:x}", cancel=True)
     assert world.drain("n101").id == 101
     world.silent.add(OTHER)
-    assert "no other node can take its replicas" in world.listed().findings[0].what
+    assert "no other node can take group 2 (b2 does not answer)" in world.listed().findings[0].what
+    assert [each.name for each in world.listed().nodes if each.obstacle] == ["n101"]
 
 
 def test_only_known_data_nodes_are_removed():

@@ -168,7 +168,9 @@ class QuorumCalls(Calls):
             )
         return await self.unary(path, request, timeout, writes=False)
 
-    async def call_with_trailers(self, path: str, request: Any, timeout: float | None) -> tuple[Any, Mapping[str, str]]:
+    async def call_with_trailers(
+        self, path: str, request: Any, timeout: float | None, metadata: Metadata = ()
+    ) -> tuple[Any, Mapping[str, str]]:
         """As `call`. Members don't sign their trailers, so none are returned."""
         return await self.call(path, request, timeout), {}
 

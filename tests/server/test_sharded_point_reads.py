@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from ostraka.api import etcd
 from ostraka.database.commands import Put
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
-from ostraka.sharding.commands import ReadClock
+from ostraka.sharding.commands import ListPrepared
 from tests.sharding.local_keyspace import LEDGER, RIGHT
 
 from .sharded import ORDERS, ShardedWorld
@@ -50,14 +48,8 @@ def test_reads_of_one_turn_share_a_read_index(monkeypatch):
     assert world.finish(call).message == "etcdserver: no leader", "no read waits for a later read index"
 
 
-def test_a_key_is_read_at_once_only_if_the_answer_is_final():
+def test_a_committed_write_is_read_before_it_is_a_version():
     world = ShardedWorld()
-    local, keyspace = world.local, world.open["orders"]
-    local.run(local.coordinator.execute(Put(b"x", b"v")))
-    assert keyspace.read_now(local.groups[LEDGER].query(ReadClock()), b"x") is None, "a committed write is no version"
-    local.advance(SECOND)
-    snapshot = local.groups[LEDGER].query(ReadClock())
-    assert keyspace.read_now(snapshot, b"x").kvs[0].value == b"v"
-    assert keyspace.read_now(snapshot, b"x", snapshot.timestamp + 1) is None, "the timestamp is in the future"
-    behind = replace(snapshot, needed={RIGHT: local.groups[RIGHT].applied + 1})
-    assert keyspace.read_now(behind, b"x") is None, "this replica lacks an entry with a prepare"
+    world.local.run(world.local.coordinator.execute(Put(b"x", b"v")))
+    assert world.local.groups[RIGHT].query(ListPrepared())
+    assert world.sharded(RANGE, etcd.RangeRequest(key=b"x", serializable=True)).kvs[0].value == b"v"

@@ -729,10 +729,16 @@ class FoundAt(Reply, frozen=True, tag=77):
     next: bytes = b""  # The key at which the unread part of the range begins; empty: all of it was read.
 
 
-class ReadKeys(msgspec.Struct, frozen=True, gc=False):
-    """Read single keys, each at its timestamp. Answer: for each its `FoundAt`, or None if it needs a `ReadAt`."""
+class ReadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Read single keys, each at a timestamp that is not later than a snapshot's. Answer: `FoundKeys`."""
 
-    keys: list[tuple[bytes, Timestamp]]
+    keys: list[bytes]
+    timestamps: list[Timestamp]
+    needed: Index  # The entry that the snapshot needs. Transactions with later locks have not committed in it.
+
+
+FoundKeys = list[tuple[KeyValue, ...] | None]
+"""For each key, a tuple with its pair if it exists. None: this key needs a `ReadAt`."""
 
 
 class ReadChanges(msgspec.Struct, frozen=True, gc=False):

@@ -26,6 +26,7 @@ from ostraka.sharding.commands import (
     CLOSED,
     Forgotten,
     FoundAt,
+    FoundKeys,
     KeyRange,
     ListHeldRanges,
     ListPrepared,
@@ -175,13 +176,10 @@ def _read_piece(
             return found
 
 
-def read_keys(ledger: GroupId, group: GroupId, snapshot: Snapshot, query: ReadKeys) -> Work[list[FoundAt | None]]:
-    """Read many single keys of one group together. None: this key needs a `read` of its own."""
-    yield Applied(group, snapshot.needed.get(group, 0))
-    found: list[FoundAt | None] = yield Ask(group, query)
-    holders = tuple(sorted({holder for each in found if each is not None for holder in each.holders}))
-    if holders and not (yield from are_versions(ledger, group, holders, snapshot.timestamp)):
-        found = yield Ask(group, query)
+def read_keys(group: GroupId, query: ReadKeys) -> Work[FoundKeys]:
+    """Read many single keys of one group together. It needs no ledger, and waits for no lock."""
+    yield Applied(group, query.needed)
+    found: FoundKeys = yield Ask(group, query)
     return found
 
 

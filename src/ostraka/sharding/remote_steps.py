@@ -18,7 +18,7 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.Forgotten | None, ...],
     c.ReadRequest: c.ExecutedBefore | c.Forgotten | None,
     c.ReadAt: c.FoundAt | c.NotMine | Failure,
-    c.ReadKeys: list[c.FoundAt | None],
+    c.ReadKeys: c.FoundKeys,
     c.ReadChanges: c.ChangePage | c.NotMine,
     c.ReadVersions: c.VersionPage,
     c.ReadLoad: c.GroupLoad,

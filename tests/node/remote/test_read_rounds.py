@@ -6,18 +6,64 @@ from ostraka.node.keyspaces.read_rounds import MAX_ROUND_WAIT, ReadRounds
 from tests.node.scripted import ManualClock
 
 
+class Rounds:
+    """Each read is the number of its group."""
+
+    def __init__(self):
+        self.clock, self.begun, self.replied = ManualClock(), {}, []
+        self.rounds = ReadRounds(self.clock, self.begin)
+
+    def begin(self, reads, round_):
+        self.begun[round_] = reads
+        self.rounds.expect(round_, set(reads))
+
+    def add(self, reads):
+        for read in reads:
+            self.rounds.add(read)
+        self.clock.run()
+
+    def answer(self, number, group):
+        round_, reads = list(self.begun.items())[number - 1]
+        self.rounds.answered(round_, group, reads.count(group), lambda: self.replied.append(group))
+        self.clock.run()
+
+
 @pytest.mark.parametrize(
-    ("first", "answered", "time", "sizes"),
-    [(3, 0, 0, [3, 1, 1]), (40, 19, 0, [40]), (40, 20, 0, [40, 2]), (40, 0, MAX_ROUND_WAIT, [40, 2])],
+    ("size", "answering", "replied", "sizes"),
+    [(4, [7], [7], [4, 1, 1]), (40, [7], [], [40]), (40, [7, 8], [7, 8], [40, 2])],
 )
-def test_the_next_round_waits_for_half_of_a_large_one(first, answered, time, sizes):
-    clock, begun = ManualClock(), []
-    rounds = ReadRounds(clock, lambda reads, ended: begun.append((reads, ended)))
-    for count in (first, 1, 1):
-        for read in range(count):
-            rounds.add(read)
-        clock.run()
-    begun[0][1](answered)
-    clock.advance(clock.time + time)
-    clock.run()
-    assert [len(reads) for reads, _ in begun] == sizes
+def test_replies_and_new_reads_wait_for_all_groups_of_a_large_round(size, answering, replied, sizes):
+    node = Rounds()
+    for reads in ([7, 8] * (size // 2), [7], [8]):
+        node.add(reads)
+    for group in answering:
+        node.answer(1, group)
+    assert node.replied == replied
+    assert [len(reads) for reads in node.begun.values()] == sizes
+
+
+def test_a_silent_group_delays_only_one_round():
+    node = Rounds()
+    node.add([7, 8] * 20)
+    node.answer(1, 7)
+    node.clock.advance(node.clock.time + MAX_ROUND_WAIT)
+    assert node.replied == [7]
+    node.add([8])
+    node.add([7, 8])
+    node.answer(3, 7)
+    assert node.replied == [7, 7]
+    node.answer(1, 8)  # With an error.
+    node.add([7, 8] * 20)
+    node.answer(4, 7)
+    assert node.replied == [7, 7, 8, 7]
+
+
+def test_a_group_that_answers_in_time_is_awaited_again():
+    node = Rounds()
+    node.add([8] * 20)
+    node.clock.advance(node.clock.time + MAX_ROUND_WAIT)
+    node.add([8])
+    node.answer(2, 8)
+    node.add([7, 8])
+    node.answer(3, 7)
+    assert node.replied == [8]

@@ -101,11 +101,39 @@ def test_outcomes_come_from_a_ledger_that_is_as_new_as_the_snapshot(cluster):
     snapshot = cluster.run(5, cluster.at(5).coordinator.snapshot())
     only_reach(cluster, 5, 3)
     asked = cluster.launch(5, step(Ask(LEDGER, ReadOutcomes((TXN,)))))
-    read = cluster.launch(5, read_keys(LEDGER, MIDDLE, snapshot, ReadKeys([(b"k", snapshot.timestamp)])))
+    read = cluster.launch(5, cluster.at(5).coordinator.read(c.Range(b"k"), snapshot.timestamp))
     cluster.pause(10)
     cluster.release()
     assert cluster.until(lambda: asked) == [(outcome,)]
-    assert cluster.until(lambda: read)[0][0].kvs[0].value == b"locked"
+    assert cluster.until(lambda: read)[0].kvs[0].value == b"locked"
+
+
+def get(cluster):
+    """Begin to read a key of `MIDDLE` as a round of gets does."""
+    snapshot = cluster.run(5, cluster.at(5).coordinator.snapshot())
+    return cluster.launch(5, read_keys(MIDDLE, ReadKeys([b"k"], [snapshot.timestamp], snapshot.needed[MIDDLE])))
+
+
+def test_gets_ignore_only_locks_after_the_entry_that_the_snapshot_needs(cluster):
+    prepared = cluster.run(2, step(LOCK))
+    [[[pair]]] = cluster.until(get(cluster).copy)
+    assert pair.value == b"0"
+    cluster.run(1, step(Propose(LEDGER, Decide(TXN, ((MIDDLE, prepared.index),)))))
+    assert cluster.until(get(cluster).copy) == [[None]]
+
+
+def test_gets_go_to_a_replica_in_the_same_zone_until_it_fails(cluster):
+    links = cluster.nodes[5].host.links
+    links.directory.zones = {2: "a", 3: "b", 4: "c", 5: "c"}
+    links.calls.to(4).ask_for_ticket()
+    lag(cluster, 4, MIDDLE)
+    cluster.put(2, b"k", b"new")
+    cluster.pause(20)
+    for _ in range(2):
+        [[[pair]]] = cluster.until(get(cluster).copy)
+        assert pair.value == b"new"
+    frames = [(to, frame) for sender, to, frame in cluster.frames if sender == 5 and isinstance(frame, wire.Calls)]
+    assert [to for to, frame in frames for _, group, _ in frame.calls if group == MIDDLE] == [4, 2, 2]
 
 
 def test_a_proposal_whose_connection_breaks_has_an_unknown_outcome(cluster):

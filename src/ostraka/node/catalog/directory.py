@@ -22,6 +22,7 @@ class Directory:
         self.probation: Probation | None = None  # Frames of other nodes are dropped until the probation ends.
         self.data_nodes: Mapping[NodeId, Node] = {}  # Also the removed ones.
         self.removed: frozenset[NodeId] = frozenset()  # Former members and data nodes.
+        self.zones: Mapping[NodeId, str] = {}  # Only of the nodes that have one.
         self._addresses = addresses
 
     def address_of(self, node: NodeId) -> str | None:
@@ -57,5 +58,6 @@ class CatalogDirectory(Directory):
             return
         self.data_nodes = {each.id: each for each in nodes if not each.is_member}
         self.removed = frozenset([each.id for each in nodes if each.state is NodeState.REMOVED])
+        self.zones = {each.id: each.zone for each in nodes if each.zone}
         recorded = (*members.addresses, *self.data_nodes.items())
         self._addresses = {**self._initial, **{node: each.peer_urls[0] for node, each in recorded if each.peer_urls}}

@@ -10,7 +10,6 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import (
     COMMAND_VERSION,
     Keyspace,
-    Range,
 )
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
@@ -24,21 +23,15 @@ from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.keyspaces.routes import MUST_WAIT, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
 from ostraka.sharding.commands import (
-    ABORTED,
     CLOSED,
-    Forgotten,
-    FoundAt,
     ListHeldRanges,
     ListPrepared,
-    ReadAt,
-    ReadOutcomes,
     Snapshot,
     Timestamp,
 )
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import require
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Together, Work
 
 T = TypeVar("T")
@@ -145,29 +138,6 @@ class OpenKeyspace:
         self.routes.end()
         for tell in self.on_deleted:
             tell()
-
-    def read_now(self, snapshot: Snapshot, key: bytes, at: Timestamp = 0) -> FoundAt | None:
-        """Read one key as `Coordinator.read` does, if this node can answer at once. None: it can't.
-
-        `snapshot`: the newest one that this node knows. `at`: the timestamp of the read; 0: that of the snapshot.
-        """
-        at = at or snapshot.timestamp
-        if at > snapshot.timestamp:
-            return None
-        group = owner_of(snapshot.ranges, key, at)
-        if group not in self.groups:
-            return None
-        found = self.routes.to(group).ask_now(ReadAt(Range(key), at), snapshot.needed.get(group, 0))
-        if not isinstance(found, FoundAt):
-            return None
-        if found.holders:
-            outcomes = self.ledger.ask_now(ReadOutcomes(found.holders))
-            if outcomes is MUST_WAIT:
-                return None
-            for outcome in outcomes:
-                if isinstance(outcome, Forgotten) or (outcome is not None and ABORTED < outcome.timestamp <= at):
-                    return None  # The transaction is committed, but its writes are not stored as versions yet.
-        return found
 
     @property
     def is_leader(self) -> bool:

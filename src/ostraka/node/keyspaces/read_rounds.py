@@ -1,7 +1,8 @@
 """Rounds of point reads on a node that lacks replicas. A round costs one call to the ledger, and one to each group.
 
-The groups answer at different times, so their clients come back in ever smaller numbers for each turn, until each read
-has calls of its own. So under load, new reads wait until half of the last round is answered.
+The groups answer at different times. If their clients got the replies at once, they would come back in ever smaller
+numbers, until each read had calls and writes to sockets of its own. So under load, the replies of a round leave
+together, and new reads wait until then.
 
 Evidence: tests/node/remote/test_read_rounds.py.
 """
@@ -9,63 +10,79 @@ Evidence: tests/node/remote/test_read_rounds.py.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
 
-from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.node.clock import Clock, Timer
 
 MIN_READS_TO_WAIT: Final = 16
-"""New reads wait only while at least this many are unanswered."""
-MAX_ROUND_WAIT: Final[Duration] = 100 * MILLISECOND
+"""Replies and new reads wait for a round only if at least this many reads are unanswered at its beginning."""
+MAX_ROUND_WAIT: Final[Duration] = 250 * MILLISECOND
 """The maximum length of this wait, since a group may not answer at all."""
 
-Ended = Callable[[int], None]
-"""Gets the number of a round's reads that have just ended."""
+
+class Round:
+    """The identity of a round, and the time from which its answers are overdue."""
+
+    def __init__(self, deadline: Instant) -> None:
+        self.deadline: Final = deadline
 
 
 class ReadRounds:
     """The rounds of one kind of reads in one keyspace."""
 
-    def __init__(self, clock: Clock, begin: Callable[[list[Any], Ended], None]) -> None:
-        """`begin` gets the reads of a round."""
+    def __init__(self, clock: Clock, begin: Callable[[list[Any], Round], None]) -> None:
+        """`begin` gets the reads of each new round."""
         self._clock: Final = clock
         self._begin: Final = begin
         self._waiting: list[Any] = []
-        self._under_way = self._number = 0
-        self._awaited = 0  # The next round waits for this many reads of the last one.
-        self._timer: Timer | None = None
-        self._is_due = False
+        self._under_way = 0
+        self._last = Round(0)
+        self._awaited: Final[set[GroupId]] = set()  # The groups that have not answered the last round yet.
+        self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
+        self._replies: list[Callable[[], None]] = []
+        self._timer: Timer | None = None  # None: nothing waits for the last round.
 
     def add(self, read: Any) -> None:
         self._waiting.append(read)
-        if len(self._waiting) == 1:
-            self._schedule()
-
-    def _schedule(self) -> None:
-        if self._is_due or not self._waiting:
-            return
-        if self._awaited <= 0 or self._under_way < MIN_READS_TO_WAIT:
-            self._is_due = True
+        if len(self._waiting) == 1 and self._timer is None:
             self._clock.call_soon(self._next_round)
-        elif self._timer is None:
-            self._timer = self._clock.call_at(self._clock.now() + MAX_ROUND_WAIT, self._stop_waiting)
+
+    def expect(self, round_: Round, groups: set[GroupId]) -> None:
+        """Name the groups that a round is about to ask."""
+        if round_ is self._last and self._timer is not None:
+            self._awaited.update(groups - self._silent)
+            if not self._awaited:
+                self._stop_waiting()
+
+    def answered(self, round_: Round, group: GroupId, count: int, reply: Callable[[], None]) -> None:
+        """Call `reply` now or with the round's other replies. It ends `count` reads of this group."""
+        self._under_way -= count
+        if self._clock.now() < round_.deadline:
+            self._silent.discard(group)
+        if round_ is not self._last or self._timer is None:
+            reply()
+            return
+        self._replies.append(reply)
+        self._awaited.discard(group)
+        if not self._awaited:
+            self._stop_waiting()
 
     def _stop_waiting(self) -> None:
-        self._awaited = 0
-        self._schedule()
-
-    def _next_round(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        reads, self._waiting, self._timer, self._is_due = self._waiting, [], None, False
-        self._number += 1
-        self._under_way += len(reads)
-        self._awaited = (len(reads) + 1) // 2
-        self._begin(reads, partial(self._ended, self._number))
+        self._silent.update(self._awaited)
+        self._awaited.clear()
+        replies, self._replies, self._timer = self._replies, [], None
+        if self._waiting:
+            self._clock.call_soon(self._next_round)
+        for reply in replies:
+            reply()
 
-    def _ended(self, number: int, count: int) -> None:
-        self._under_way -= count
-        if number == self._number:
-            self._awaited -= count
-        self._schedule()
+    def _next_round(self) -> None:
+        reads, self._waiting = self._waiting, []
+        self._under_way += len(reads)
+        self._last = Round(self._clock.now() + MAX_ROUND_WAIT)
+        if self._under_way >= MIN_READS_TO_WAIT:
+            self._timer = self._clock.call_at(self._last.deadline, self._stop_waiting)
+        self._begin(reads, self._last)

@@ -25,7 +25,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import PeerCall
 from ostraka.node.keyspaces.local_replica import LocalReplica
-from ostraka.sharding.commands import OwnedRange, ReadClock, Snapshot, encode
+from ostraka.sharding.commands import OwnedRange, ReadClock, ReadKeys, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (
     ANSWER_DECODERS,
@@ -236,7 +236,7 @@ class GroupRoute:
         if now >= step.deadline or self._routes.has_ended:
             step.end(None, NotLeader(f"no replica of the group {self._group} can serve: {step.problem}"))
             return
-        node = self._choose(step.failed)
+        node = self._choose(self._first_choice(step), step.failed)
         if not node:
             step.failed.clear()
             host.clock.call_at(now + ROUND_PAUSE, partial(host.attempt, partial(self._try, step)))
@@ -248,10 +248,20 @@ class GroupRoute:
         answered = partial(self._on_answer, step, node, self._snapshot.ranges)
         step.seen, step.call = self.seen, host.links.calls.to(node).call(self._group, request, timeout, answered)
 
-    def _choose(self, failed: list[NodeId]) -> NodeId:
-        """The node for the next call; 0: all have failed. The leader is best, but each replica can reach it."""
+    def _first_choice(self, step: _OpenStep) -> NodeId:
+        """The leader, but for gets a replica in this node's zone. It is near, and a round needs fewer frames."""
+        zones = self._host.links.directory.zones
+        zone = zones.get(self._host.identity.member)
+        if type(step.subject) is ReadKeys and zone is not None and zones.get(self._leader) != zone:
+            for node in self._routes.nodes_of(self._group):
+                if zones.get(node) == zone:
+                    return node
+        return self._leader
+
+    def _choose(self, first: NodeId, failed: list[NodeId]) -> NodeId:
+        """The node for the next call; 0: all have failed. Each replica can reach the leader."""
         host, best, best_rank = self._host, 0, -1
-        for node in (self._leader, *self._routes.nodes_of(self._group)):
+        for node in (first, self._leader, *self._routes.nodes_of(self._group)):
             if node and node != host.identity.member and node not in failed:
                 is_ready, is_trusted = host.links.calls.to(node).is_ready(), node != self._avoided
                 if is_ready and is_trusted:

@@ -23,7 +23,8 @@ from ostraka.database.commands import (
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
-from ostraka.node.keyspaces.read_rounds import Ended, ReadRounds
+from ostraka.node.keyspaces.read_rounds import ReadRounds, Round
+from ostraka.node.keyspaces.routes import MUST_WAIT, Done
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import UNCOUNTED
@@ -33,7 +34,7 @@ from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import Coordinate, ReadIndex, Result, Steps
-from ostraka.sharding.commands import FoundAt, ReadKeys, SessionRequest, Snapshot
+from ostraka.sharding.commands import FoundKeys, ReadKeys, SessionRequest, Snapshot
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
 from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.routing import owner_of
@@ -42,6 +43,7 @@ from ostraka.sharding.steps import Work
 T = TypeVar("T")
 _Points = list[tuple[Rpc, Read]]
 
+_NO_GROUP: Final[GroupId] = 0
 _RESULTS: Final[dict[type, type]] = {Put: PutDone, DeleteRange: DeleteDone, Txn: TxnDone}
 _packer: Final = lru_cache(maxsize=64)(Packer)
 
@@ -103,45 +105,59 @@ class ShardedKV(KeyspaceKV):
             self._points.add(rpc, read, ledger.group)
         return None
 
-    def _begin_round(self, may_be_old: bool, points: _Points, ended: Ended) -> None:
-        ledger = points[0][0].sharded.keyspace.ledger
+    def _begin_round(self, may_be_old: bool, points: _Points, round_: Round) -> None:
+        keyspace = points[0][0].sharded
+        ledger, rounds = keyspace.keyspace.ledger, keyspace.rounds[may_be_old]
+
+        def answered(group: GroupId, some: _Points, revision: int, found: Any, error: OstrakaError | None) -> None:
+            rounds.answered(round_, group, len(some), partial(self._reply, some, revision, found, error))
+
+        def ask_groups(snapshot: Snapshot | None, error: OstrakaError | None) -> None:
+            by_owner = self._by_owner(points, snapshot)
+            rounds.expect(round_, set(by_owner))
+            for group, some in by_owner.items():
+                if snapshot is None:
+                    answered(group, some, 0, None, error)
+                else:
+                    _read_keys(group, some, snapshot, partial(answered, group, some, snapshot.timestamp))
+
         work = snapshot_since(ledger, 0) if may_be_old else fresh_snapshot(ledger)
-        _run_for(points, ended, work, self._answer_at)
+        keyspace.run(work, ask_groups, partial(_abort, points))
 
     def _answer_points(self, rpcs: list[Rpc], reads: list[Read]) -> None:
-        self._answer_at(list(zip(rpcs, reads, strict=True)), lambda count: None, rpcs[0].sharded.snapshot_now())
-
-    def _answer_at(self, points: _Points, ended: Ended, snapshot: Snapshot | None) -> None:
-        """Answer point reads from a snapshot, if possible without a coordinator for each."""
-        if snapshot is None or self._access.enabled or snapshot.permissions > self._access.state.version:
-            self._reply(0, points, ended, [None] * len(points))
-            return
-        keyspace, packer = points[0][0].sharded, packer_of(points[0][0])
-        waiting: dict[GroupId, _Points] = {}
-        for rpc, read in points:
-            found = keyspace.read_now(snapshot, read.key, read.revision)
-            if found is not None:
-                rpc.reply(packer.range_response(snapshot.timestamp, found.kvs, False, found.count))
-            elif read.revision > snapshot.timestamp:
-                answer(rpc, self._read_snapshot(rpc, read))
+        """Answer point reads on a node with all replicas."""
+        points, snapshot = list(zip(rpcs, reads, strict=True)), rpcs[0].sharded.snapshot_now()
+        for group, some in self._by_owner(points, snapshot).items():
+            if snapshot is None:
+                self._reply(some, 0, None, None)
             else:
-                owner = owner_of(snapshot.ranges, read.key, read.revision or snapshot.timestamp)
-                waiting.setdefault(owner, []).append((rpc, read))
-        ended(len(points) - sum(map(len, waiting.values())))
-        for group, of_group in waiting.items():
-            query = ReadKeys([(read.key, read.revision or snapshot.timestamp) for _, read in of_group])
-            work = read_keys(keyspace.keyspace.ledger, group, snapshot, query)
-            _run_for(of_group, ended, work, partial(self._reply, snapshot.timestamp))
+                _read_keys(group, some, snapshot, partial(self._reply, some, snapshot.timestamp))
 
-    def _reply(self, revision: int, points: _Points, ended: Ended, answers: list[FoundAt | None]) -> None:
-        ended(len(points))
+    def _by_owner(self, points: _Points, snapshot: Snapshot | None) -> dict[GroupId, _Points]:
+        """The point reads of each group. At `_NO_GROUP`, those that this snapshot can't answer."""
+        if snapshot is None or self._access.enabled or snapshot.permissions > self._access.state.version:
+            return {_NO_GROUP: points}
+        ranges, newest = snapshot.ranges, snapshot.timestamp
+        by_owner: dict[GroupId, _Points] = {}
+        for point in points:
+            at = point[1].revision or newest
+            by_owner.setdefault(owner_of(ranges, point[1].key, at) if at <= newest else _NO_GROUP, []).append(point)
+        return by_owner
+
+    def _reply(self, points: _Points, revision: int, found: FoundKeys | None, error: OstrakaError | None) -> None:
+        """End point reads. Each one that has no answer yet gets a coordinator of its own."""
         packer = packer_of(points[0][0])
         for place, (rpc, read) in enumerate(points):
-            found = answers[place]
-            if found is None:
-                answer(rpc, self._read_snapshot(rpc, read))
-            else:
-                rpc.reply(packer.range_response(revision, found.kvs, False, found.count))
+            pairs = None if found is None else found[place]
+            try:
+                if error is not None:
+                    refuse_sharded(rpc, error)
+                elif pairs is None:
+                    answer(rpc, self._read_snapshot(rpc, read))
+                else:
+                    rpc.reply(packer.range_response(revision, pairs, False, len(pairs)))
+            except Exception as unexpected:  # noqa: BLE001  It must end only this call.
+                rpc.call.abort(unexpected)
 
     def _read_snapshot(self, rpc: Rpc, read: Read) -> Steps[Result]:
         return coordinate(rpc, read.as_range, self._reading(rpc, read), response_of)
@@ -161,21 +177,23 @@ class ShardedKV(KeyspaceKV):
         return begin
 
 
-def _run_for(points: _Points, ended: Ended, work: Work[Any], proceed: Callable[[_Points, Ended, Any], None]) -> None:
-    """Run one work for several reads. Its failure is theirs."""
+def _read_keys(group: GroupId, points: _Points, snapshot: Snapshot, done: Done) -> None:
+    """Ask a group for the keys of these reads."""
+    if group == _NO_GROUP:
+        done(None, None)
+        return
+    keyspace, newest = points[0][0].sharded, snapshot.timestamp
+    keys, timestamps = [read.key for _, read in points], [read.revision or newest for _, read in points]
+    query = ReadKeys(keys, timestamps, snapshot.needed.get(group, 0))
+    found = keyspace.routes.to(group).ask_now(query, query.needed)
+    if found is MUST_WAIT:
+        keyspace.run(read_keys(group, query), done, partial(_abort, points))
+    else:
+        done(found, None)
 
-    def abort(error: Exception) -> None:
-        abort_all([rpc.call for rpc, _ in points if not rpc.call.over], error)
 
-    def done(result: Any, error: OstrakaError | None) -> None:
-        if error is None:
-            proceed(points, ended, result)
-        else:
-            ended(len(points))
-            for rpc, _ in points:
-                refuse_sharded(rpc, error)
-
-    points[0][0].sharded.run(work, done, abort)
+def _abort(points: _Points, error: Exception) -> None:
+    abort_all([rpc.call for rpc, _ in points if not rpc.call.over], error)
 
 
 def _execute(rpc: Rpc, command: Command, version: int) -> Work[Any]:

@@ -38,7 +38,7 @@ from ostraka.database.digest import TrackedTable
 from ostraka.database.etcd_enums import SortOrder, SortTarget
 from ostraka.database.results import ResultBudget
 from ostraka.database.txn import holds
-from ostraka.model.ids import GroupId
+from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Change, Table, TableView
 from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
@@ -61,6 +61,7 @@ from ostraka.sharding.commands import (
     ExecuteWithinLimits,
     Floor,
     FoundAt,
+    FoundKeys,
     Freeze,
     Frozen,
     GroupLoad,
@@ -227,15 +228,24 @@ class Shard(GroupMachine):
             case _:
                 raise TypeError(f"not a query of a data group: {query!r}")
 
-    def _read_keys(self, query: ReadKeys) -> list[FoundAt | None]:
-        answers: list[FoundAt | None] = []
-        room = mvcc.MAX_POINT_READ_BYTES
-        for key, timestamp in query.keys:
-            found = self._read_at(Range(key), timestamp) if room > 0 else None
-            answers.append(found if isinstance(found, FoundAt) else None)
-            if isinstance(found, FoundAt) and found.kvs:
-                room -= len(found.kvs[0].value)
+    def _read_keys(self, query: ReadKeys) -> FoundKeys:
+        answers: FoundKeys = []
+        room, needed = mvcc.MAX_POINT_READ_BYTES, query.needed
+        for key, timestamp in zip(query.keys, query.timestamps, strict=True):
+            pairs: tuple[KeyValue, ...] | None = None
+            if room > 0 and not self._may_lack_version(key, needed):
+                found = self._unchanged_since(key, timestamp, False) or self._read_at(Range(key), timestamp)
+                if isinstance(found, FoundAt):
+                    pairs = found.kvs
+                    room -= len(pairs[0].value) if pairs else 0
+            answers.append(pairs)
         return answers
+
+    def _may_lack_version(self, key: bytes, needed: Index) -> bool:
+        """True if the key has an intent that may be committed in a snapshot that needs this entry."""
+        writer = self._locks.writer(key)
+        prepared = None if writer is None else self._locks.get(writer)
+        return prepared is not None and not isinstance(prepared.reply, Reserved) and prepared.reply.index <= needed
 
     def _change_page(self, query: ReadChanges) -> ChangePage:
         state = self._state

@@ -39,7 +39,7 @@ class WholeFile:
             self.temporary = path.with_name(f"{stem}.{os.urandom(6).hex()}.part")
             self.file: BinaryIO = open(self.temporary, "xb", opener=_open_private)  # noqa: SIM115
             if sys.platform != "win32":  # There, an open file can't be deleted.
-                with contextlib.suppress(OSError):  # Where locks don't work, no writer deletes the file either.
+                with contextlib.suppress(OSError):  # If locks don't work, no writer deletes the file either.
                     fcntl.flock(self.file, fcntl.LOCK_EX)
             if self.temporary.exists():  # Another writer may have deleted it before it was locked.
                 return

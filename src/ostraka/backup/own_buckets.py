@@ -19,7 +19,7 @@ ROLES: Final = b"ostrakaRoles"  # Each `Role` with permissions for sharded keysp
 
 
 def own_buckets(table: TableView, users: AuthState) -> Iterator[tuple[bytes, Iterable[Row]]]:
-    """Those of the two buckets that have rows."""
+    """The two buckets with their rows. An empty one is omitted."""
     if any(_object_rows(table)):
         yield OBJECTS, _object_rows(table)
     if roles := [(each.name.encode(), msgspec.msgpack.encode(each)) for each in users.roles() if each.in_keyspaces]:

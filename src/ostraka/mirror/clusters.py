@@ -82,7 +82,7 @@ class Source(Side):
         return False
 
     async def ttls(self, leases: Iterable[int]) -> list[tuple[int, int]]:
-        """Those of these leases that still exist, with their granted TTLs."""
+        """The given leases that still exist, with their granted TTLs."""
         requests = [etcd.LeaseTimeToLiveRequest(ID=each) for each in sorted(leases)]
         found = []
         for start in range(0, len(requests), MAX_PARALLEL_CALLS):

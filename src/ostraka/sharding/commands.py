@@ -85,7 +85,7 @@ class Leased(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 Value = bytes | Leased | None
-"""What a transaction writes to a key."""
+"""The value that a transaction writes to a key."""
 
 
 def value_with(value: bytes, lease: LeaseId) -> Value:

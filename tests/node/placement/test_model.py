@@ -20,7 +20,7 @@ class Leader(NamedTuple):
 
 class State(NamedTuple):
     targets: tuple = (0,)  # The wanted voter in each version of the catalog.
-    replicas: frozenset = frozenset({0})  # Those that are not deleted.
+    replicas: frozenset = frozenset({0})  # Without the deleted ones.
     leaders: tuple = (Leader(0),)  # Only the last one has a quorum.
     ends: frozenset = frozenset()  # The versions of `EndPlacement` commands on their way.
     forwarded: frozenset = frozenset()  # The targets of forwarded changes on their way.

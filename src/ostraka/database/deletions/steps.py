@@ -36,7 +36,7 @@ class Deletions:
     def __init__(self, tracked: TrackedTable) -> None:
         self._tracked: Final = tracked
         self._rows: Final = tracked.table
-        self.pending: tuple[Deletion, ...] = ()  # Those with hidden keys, the oldest first.
+        self.pending: tuple[Deletion, ...] = ()  # Deletions with hidden keys, the oldest first.
         self.table: Table = tracked.table  # The table without hidden keys. It is replaced whenever `pending` is.
         self.begun: list[Deletion] = []  # For `Outcome.deletions`.
         self.removed: list[bytes] = []  # For `Outcome.removed_keys`.

@@ -70,7 +70,7 @@ class PulledFeed:
         self._was_outgrown = False  # A watch began during a read that lacked its keys. So the next one reads all keys.
         self._requested: Timestamp = 0  # The revision from which watches wait for the history.
         self._page: tuple[Timestamp, Interest, HistoryPage] | None = None  # The answer to this request.
-        self._previous: dict[tuple[bytes, Timestamp], KeyValue | None] = {}  # Those of the last changes handed out.
+        self._previous: dict[tuple[bytes, Timestamp], KeyValue | None] = {}  # For the last changes handed out.
 
     def close(self) -> None:
         self._is_closed = True

@@ -178,7 +178,7 @@ class KeyspaceJudge:
         self._world: Final = world
         self._histories: Final = {0: KeyspaceHistory(DEFAULT, 0, 0)}  # By the number of the keyspace.
         self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}  # The last replica of each node and group.
-        self._repeatable: set[str] = set()  # Those of `unbound` that an earlier keyspace has executed.
+        self._repeatable: set[str] = set()  # The part of `unbound` that an earlier keyspace has executed.
         self._executed: Final[dict[GroupId, list[Sequence[Change]]]] = {}  # The changes of each entry.
 
     def applied(self, outcome: Outcome) -> None:

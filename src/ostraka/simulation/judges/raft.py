@@ -31,7 +31,7 @@ class RaftJudge:
     def __init__(self, world: World) -> None:
         self._world: Final = world
         self._last: Final[dict[NodeId, Position]] = {}  # The last log position of each running process.
-        self._rollbacks: Final[dict[NodeId, _Rollback]] = {}  # Those that their members have not noticed yet.
+        self._rollbacks: Final[dict[NodeId, _Rollback]] = {}  # Not yet noticed by their members.
         self._persistence: Final = PersistenceCheck()
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all

@@ -32,7 +32,7 @@ NEVER: Final = 1 << 62
 
 @dataclass
 class _Lease:
-    """What clients know of a lease."""
+    """The clients' knowledge of a lease."""
 
     id: int
     safe_until: Instant  # It can't expire earlier.

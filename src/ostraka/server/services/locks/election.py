@@ -56,8 +56,8 @@ class Election:
         self.member: Final = member
         self.queue: Final = queue
         self.watches: Final = watches
-        self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()  # Those of the default keyspace.
-        self.streams: Final[dict[Observer, None]] = {}  # Those of all keyspaces.
+        self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()  # In the default keyspace.
+        self.streams: Final[dict[Observer, None]] = {}  # In all keyspaces.
         member.group.observers.append(self._applied)
         member.group.on_installed.append(self._installed)
         member.access.on_change.append(self._permissions_changed)

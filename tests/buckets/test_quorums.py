@@ -393,6 +393,23 @@ def test_a_refused_request_that_arrives_again_after_a_restart_is_not_executed():
     assert isinstance(cluster.ask(outside, add(b"y")), Changed)
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("owners_start", [True, False])
+def test_a_change_has_a_known_outcome_if_its_owners_open_their_replicas_late(replicas, owners_start):
+    cluster = ready(3, bucket(COUNTER, 1, replicas, replicas, replicas=replicas))
+    late = owners(cluster, b"key")
+    outside = min(cluster.members.keys() - set(late))
+    for number in late:
+        cluster.members[number].crash()
+    cluster.run(1)
+    cluster.members[outside].restart()
+    for number in late if owners_start else ():
+        cluster.at(cluster.now + SECOND // 10, cluster.members[number].start)
+    assert isinstance(cluster.ask(outside, Change(1, b"key", Add(5))), Changed if owners_start else TooFewReplicas)
+    if owners_start:
+        assert cluster.ask(outside, Get(1, b"key")).value == 5
+
+
 # ---- Bounded counters ------------------------------------------------------------------------------------------------
 
 

@@ -38,6 +38,8 @@ REQUEST_TIMEOUT: Final = 5 * SECOND
 """The maximum time until a request is answered."""
 ATTEMPT_TIMEOUT: Final = 1500 * MILLISECOND
 """The time after which a forwarded request is sent to another owner."""
+BEAT_TIMEOUT: Final = 250 * MILLISECOND
+"""The same for a change whose owner has never sent a `Beat`. It may still be opening its replica."""
 
 Reply = Callable[[BucketReply | OstrakaError], None]
 
@@ -192,16 +194,19 @@ class _Forwarding(Task):
             return
         if isinstance(self._request, Change) and self._sent:
             self._request = writing.repeated(self._request, self._age + waited)
-        self._sent += 1
         self._life = replica.peers.lives.get(self._asked, 0)
         replica.send_now(self._asked, Forward(self.number, self._request, self._wall_clock, self._life))
+        if isinstance(self._request, Change) and not self._life:  # This is no attempt: see `Forward.life`.
+            self._candidates.append(self._asked)
+            replica.tasks.wake(self, replica.now + BEAT_TIMEOUT)
+            return
+        self._sent += 1
         pause = ATTEMPT_TIMEOUT if self._candidates else REQUEST_TIMEOUT - waited
         replica.tasks.wake(self, replica.now + max(pause, ATTEMPT_TIMEOUT))
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Beat) and sender == self._asked and not self._life:
-            self._sent -= 1  # It has not been executed there.
-            self._candidates.insert(0, sender)
+            self._candidates.sort(key=lambda each: each != sender)
             self.on_due()
         if not isinstance(message, Forwarded):
             return

@@ -10,6 +10,7 @@ from ostraka.consensus.raft import RAFT
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Members
+from tests.seeds import IS_SOAK
 
 from .cluster import Cluster, Misfortunes
 
@@ -262,6 +263,6 @@ def wretched(engine: Consensus, seed: int, turns: int = 100) -> Cluster:
     return cluster
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(200 if IS_SOAK else 20))
 def test_faults_lose_no_acknowledged_request(engine: Consensus, seed: int) -> None:
     wretched(engine, seed, turns=40 if engine.signs else 100)

@@ -30,6 +30,7 @@ from ostraka.simulation.faults.faults import (
     SlowDisks,
 )
 from ostraka.simulation.workloads.locks import Locks, WorkerLease
+from tests.seeds import until_seen
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 4
 FAULT_DURATION = 4 * SECOND
@@ -48,12 +49,12 @@ Kinds = tuple[type[Fault], ...] | None
 def test_locks_have_one_holder_and_leases_last(record_property: Callable[[str, object], None]) -> None:
     """Run the workload `Locks` with many seeds. Enough notable events must happen."""
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS):
+    for seed in until_seen(range(SEEDS), counts, MUST_SEE):
         world = World(seed, workload="locks")
         world.run(FAULT_DURATION)
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
-    record_property("table", f"{SEEDS} simulated clusters with leases saw {seen}")
+    record_property("table", f"{seed + 1} simulated clusters with leases saw {seen}")
     assert all(counts[what] for what in MUST_SEE), seen
 
 

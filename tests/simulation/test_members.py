@@ -31,6 +31,7 @@ from ostraka.simulation.faults.faults import (
     Relapses,
     TornWrites,
 )
+from tests.seeds import long_search
 
 from .test_the_world_finds_bugs import rewrite
 
@@ -116,6 +117,7 @@ MUTANTS: dict[Callable[[Patch], None], tuple[int, tuple[type[Fault], ...]]] = {
 }
 
 
+@long_search
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     mutant(monkeypatch)

@@ -19,6 +19,7 @@ from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes
 from ostraka.simulation.faults.upgrades import Upgrades
+from tests.seeds import long_search
 
 from .test_the_world_finds_bugs import rewrite
 
@@ -81,6 +82,7 @@ MUTANTS: tuple[Callable[[Patch], None], ...] = (
 )
 
 
+@long_search
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     mutant(monkeypatch)

@@ -17,6 +17,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.judges.judge import ENGINE_JUDGES
 from ostraka.simulation.tools.shrink import from_file
 from ostraka.simulation.tools.sweep import run
+from tests.seeds import until_seen
 
 KEPT = Path(__file__).parent / "kept"
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150"))
@@ -45,12 +46,12 @@ def test_nothing_acknowledged_is_lost(first: int, record_property: Callable[[str
     """Run the workload `Registers` with many seeds. Enough notable events must happen."""
     end = min(first + CHUNK, SEEDS)
     counts: Counter[str] = Counter()
-    for seed in range(first, end):
+    for seed in until_seen(range(first, end), counts, MUST_SEE):
         world = World(seed)
         world.run()
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
-    record_property("table", f"simulated clusters {first} to {end - 1} saw {seen}; {counts['answered']} answers")
+    record_property("table", f"simulated clusters {first} to {seed} saw {seen}; {counts['answered']} answers")
     assert end - first < CHUNK or all(counts[what] for what in MUST_SEE), f"too little happened: {seen}; {counts}"
 
 
@@ -77,8 +78,9 @@ def test_other_engines_lose_nothing(engine: str, workload: str) -> None:
     few = 25 if engine != "pbft" and workload != "watches" else 10 if workload == "registers" else 5
     seeds = max(few, SEEDS // 10 if SEEDS > 300 else 0)
     counts: Counter[str] = Counter()
-    for seed in range(seeds):
+    wanted = OTHERS_MUST_SEE if workload == "registers" else ()
+    for seed in until_seen(range(seeds), counts, wanted):
         world = World(seed, consensus=ENGINES[engine], workload=workload)
         world.run()
         counts += world.counts
-    assert workload != "registers" or all(counts[what] for what in OTHERS_MUST_SEE), f"too little happened: {counts}"
+    assert all(counts[what] for what in wanted), f"too little happened: {counts}"

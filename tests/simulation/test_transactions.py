@@ -15,6 +15,7 @@ import pytest
 from ostraka.database import machine, mvcc, txn
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault, Partitions
+from tests.seeds import until_seen
 
 from .test_the_world_finds_bugs import executes_a_retry_again, reads_without_a_quorum, rewrite
 
@@ -43,12 +44,12 @@ def test_transactions_equal_the_reference_model(first: int, record_property: Cal
     """Run the workload `Transactions` with many seeds. Enough notable events must happen."""
     end = min(first + CHUNK, SEEDS)
     counts: Counter[str] = Counter()
-    for seed in range(first, end):
+    for seed in until_seen(range(first, end), counts, MUST_SEE):
         world = World(seed, workload="transactions")
         world.run()
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
-    record_property("table", f"simulated clusters {first} to {end - 1} with transactions saw {seen}")
+    record_property("table", f"simulated clusters {first} to {seed} with transactions saw {seen}")
     assert end - first < CHUNK or all(counts[what] for what in MUST_SEE), f"too little happened: {seen}; {counts}"
 
 

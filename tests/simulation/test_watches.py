@@ -20,6 +20,7 @@ from ostraka.database.watches.watch_index import WatchedRange
 from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Fault, Partitions
+from tests.seeds import long_search
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 10
 MUST_SEE = (
@@ -149,6 +150,7 @@ MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {
 }
 
 
+@long_search
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     mutant(monkeypatch)

@@ -1,7 +1,7 @@
 // Runs Ostraka and its peers on the same work, with the same client. docs/performance.md has the method.
 //
 //	peers [FLAGS] bench    puts, gets and transactions in closed loops; CPU time, memory and failover
-//	peers [FLAGS] tail     puts at a fixed rate, through flushes and a compaction
+//	peers [FLAGS] tail     puts at a fixed rate, through flushes, a compaction, a backup and a snapshot
 //	peers [FLAGS] durable  shows with strace that a put waits for a sync on a majority
 package main
 

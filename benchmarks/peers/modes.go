@@ -1,4 +1,4 @@
-// The three kinds of runs, and their reports.
+// The runs bench and durable, and their reports.
 
 package main
 
@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 )
@@ -111,50 +110,6 @@ func bench(all []*system) {
 		}
 		fmt.Println()
 		s.stop()
-	}
-}
-
-// tail sends puts at a fixed rate, whether answers come or not. Latency counts from the planned time.
-// After two thirds, etcd and Ostraka are asked to compact their history; the others have none.
-func tail(s *system) {
-	leader := s.leader()
-	links, total := s.links(*conns, leader, span(float64(*long)+30)), *rate**long
-	times, late, errors, revision := make([]float64, total), 0.0, 0, int64(0)
-	var all sync.WaitGroup
-	var mu sync.Mutex
-	before, begin := s.cpu(leader), time.Now()
-	for i := range total {
-		due := span(float64(i) / float64(*rate))
-		if wait := due - time.Since(begin); wait > 0 {
-			t := syscall.NsecToTimespec(int64(wait))
-			syscall.Nanosleep(&t, nil)
-		}
-		late = max(late, float64(time.Since(begin)-due)/1e6)
-		all.Go(func() {
-			c := &call{op: opPut, key: [2]string{keys[rand.IntN(len(keys))]}, value: [2][]byte{randomValue()}}
-			err := links[i%len(links)].do(c)
-			times[i] = float64(time.Since(begin)-due) / 1e6
-			mu.Lock()
-			if revision = max(revision, c.gotRev); err != nil {
-				errors++
-			}
-			newest := revision
-			mu.Unlock()
-			if i == total*2/3 && newest > 0 {
-				if err := s.once(leader, time.Minute, raw("/etcdserverpb.KV/Compact", pbInt(nil, 1, newest-1000))); err != nil {
-					fmt.Println("Compact failed:", err)
-				}
-			}
-		})
-	}
-	all.Wait()
-	now, n := s.cpu(leader), len(s.members)
-	fmt.Printf("%s: %d errors, CPU of all members %.0f µs a put, largest member %d MiB, the sender was at most %.1f ms late\n",
-		s.name, errors, (sum(now[:n])-sum(before[:n]))/float64(total), s.memory(), late)
-	for i, part := range [][]float64{times[:total*2/3], times[total*2/3:], times} {
-		slices.Sort(part)
-		fmt.Printf("  %-16s p50 %.2f  p99 %.2f  p99.9 %.2f  max %.2f ms\n", []string{"first two thirds", "last third", "whole run"}[i],
-			quantile(part, .5), quantile(part, .99), quantile(part, .999), quantile(part, 1))
 	}
 }
 

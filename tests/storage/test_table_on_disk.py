@@ -68,6 +68,22 @@ def test_damaged_blocks_are_refused(tmp_path: Path) -> None:
     damaged.close()
 
 
+def test_a_scan_does_not_read_the_deleted_rows_after_its_end(tmp_path: Path) -> None:
+    """Otherwise each step of a large deletion would skip the rows of all earlier steps. Damage reveals a read."""
+    store = RocksStore(tmp_path, lambda callback: None)
+    rows = {P + b"k%03d" % number: os.urandom(1000) for number in range(100)}
+    for batch in ({P + b"e": b"v", **rows}, dict.fromkeys(rows)):
+        store.write(batch)
+        store._flush_db()
+    for file in _tables(tmp_path):
+        file.write_bytes(file.read_bytes().replace(rows[P + b"k090"], bytes(1000)))
+    table = store.table(P)
+    assert list(table.scan(b"e", b"f")) == [(b"e", b"v")] and table.count(b"e", b"f", 9) == (1, b"f")
+    with pytest.raises(Corruption):
+        list(table.scan(b"e", None))
+    store.close()
+
+
 def test_a_table_is_replaced_if_the_end_of_its_older_history_is_damaged(tmp_path: Path) -> None:
     """Each start reads this end. Otherwise, the store would look for rows of the older history in the new files."""
     path = tmp_path / "table"

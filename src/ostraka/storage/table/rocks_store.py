@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -72,25 +72,34 @@ class RocksReader:
         return value
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        return self.rows(_View(self._families), start, stop, reverse)
+        families = self._families_with(start, stop)
+        # With a lower bound, rocksdict finds no rows. So only forward scans have an end.
+        scans = [_Cursor(family, None if reverse else stop).scan(start, stop, reverse) for family in families]
+        stored = scans[0] if len(scans) == 1 else merge(*scans, reverse=reverse)
+        return self.rows(stored, _View(self._families) if self._has_references else None)
 
     def view(self) -> View:
         return _ReaderView(self, _View(self._families))
 
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
-        apart = self._families.may_be_apart(start, stop)
-        families = self._families.all() if apart else [self._families.common]
+        families = self._families_with(start, stop)
         try:
-            yield from islice(merge(*[_keys_between(family, start, stop) for family in families]), most)
+            yield from islice(merge(*[_Cursor(family, stop).keys(start) for family in families]), most)
         except Exception as error:
             raise self._failure(error) from error
 
-    def rows(self, view: _View, start: bytes, stop: bytes, reverse: bool = False) -> Iterator[Pair]:
-        """The rows of a view between these keys, with the original rows instead of references."""
+    def _families_with(self, start: bytes, stop: bytes) -> list[Any]:
+        return self._families.all() if self._families.may_be_apart(start, stop) else [self._families.common]
+
+    def rows(self, stored: Iterable[Pair], view: _View | None) -> Iterator[Pair]:
+        """These rows, with the view's original rows instead of references. None: the store has no references."""
         mark = self._mark
         try:
-            for pair in view.scan(start, stop, reverse):
-                yield (pair[0], view.row(pair[1][MARK_BYTES:])) if pair[1].startswith(mark) else pair
+            for pair in stored:
+                if view is not None and pair[1].startswith(mark):
+                    yield pair[0], view.row(pair[1][MARK_BYTES:])
+                else:
+                    yield pair
         except Exception as error:
             raise self._failure(error) from error
 
@@ -321,8 +330,14 @@ class RocksStore(RocksReader):
 class _Cursor:
     """An iterator of RocksDB. It shows the rows as of its creation, and several scans can take turns with it."""
 
-    def __init__(self, family: Any) -> None:
-        self._iterator: Final = family.iter()
+    def __init__(self, family: Any, end: bytes | None = None) -> None:
+        """`end`: the key at which all scans end. Without it, a scan also skips all deleted rows that follow its end."""
+        self._end: Final = end  # RocksDB points into these bytes, and rocksdict does not keep them alive.
+        options = None
+        if end is not None:
+            options = rocksdict.ReadOptions()
+            options.set_iterate_upper_bound(end)
+        self._iterator: Final = family.iter(options)
         self._scans = 0
         self._placed_by = 0  # The last scan that moved the iterator.
 
@@ -330,6 +345,15 @@ class _Cursor:
         """The rows between these keys. Raises RocksDB's errors."""
         self._scans += 1
         return self._rows(self._scans, start, stop, reverse)
+
+    def keys(self, start: bytes) -> Iterator[bytes]:
+        """The keys from this one to the end, as the cursor's only scan. Raises RocksDB's errors."""
+        valid, key_of, move = self._iterator.valid, self._iterator.key, self._iterator.next
+        self._iterator.seek(start)
+        while valid():
+            yield key_of()
+            move()
+        self._iterator.status()
 
     def row(self, key: bytes) -> bytes | None:
         """The row with this key. Raises RocksDB's errors."""
@@ -390,21 +414,10 @@ class _ReaderView:
         self._view: Final = view
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        return self._reader.rows(self._view, start, stop, reverse)
+        return self._reader.rows(self._view.scan(start, stop, reverse), self._view)
 
     def original(self, key: bytes) -> bytes:
         return self._reader.original(self._view, key)
-
-
-def _keys_between(family: Any, start: bytes, stop: bytes) -> Iterator[bytes]:
-    """The keys of a family between these two. Raises RocksDB's errors."""
-    iterator = family.iter()
-    valid, key_of, move = iterator.valid, iterator.key, iterator.next
-    iterator.seek(start)
-    while valid() and (key := key_of()) < stop:
-        yield key
-        move()
-    iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
 
 
 def _missing(key: bytes) -> Exception:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import count
 from queue import SimpleQueue
 from types import SimpleNamespace
 
@@ -9,11 +11,13 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database.commands import Put
+from ostraka.server.kv.ranges import MAX_TURN_TIME
 from ostraka.storage.table import prefetch
 from ostraka.storage.table.rocks_store import RocksStore
 
 from . import scripted
 from .test_large_deletions import KV, do
+from .test_range_stream import ended, merged, turn
 
 
 @pytest.fixture
@@ -80,3 +84,18 @@ def test_no_thread_is_used_without_reads_from_the_disk_or_above_the_limit(world,
         usage.ru_inblock += 1
         monkeypatch.setattr(prefetch, "MAX_WAITING_LOADS", 0)
     assert world.decided(KV + "Range", get(b"cold")).count == 1
+
+
+@pytest.mark.parametrize("method", ["Range", "RangeStream"])
+@pytest.mark.parametrize("is_cold", [False, True])
+def test_a_range_from_a_slow_disk_takes_many_turns(world, usage, method, is_cold):
+    keys = [b"k%03d" % number for number in range(200)]
+    do(world, *[Put(key, b"") for key in keys])
+    usage.ru_inblock += is_cold
+    world.host.now = partial(next, count(step=MAX_TURN_TIME))
+    stream = world.stream(KV + method, get(b"k", range_end=b"l", serializable=True))
+    stream.call.half_close()
+    turn(world, 20)
+    assert (stream.outcome is None) == is_cold
+    ended(world, stream)
+    assert [pair.key for pair in (stream.heard[0] if method == "Range" else merged(stream)).kvs] == keys

@@ -63,6 +63,9 @@ from ostraka.transport.http2.stream import MAX_UNSENT_BYTES
 ROWS_PER_TURN: Final = 250
 """Maximum number of rows that are read in one turn, and in one piece of a read."""
 
+COLD_ROWS: Final = 4
+"""Rows between two readings of the clock while reads go to the disk, since each row may wait for it."""
+
 NANOSECONDS_PER_ROW: Final = 2_000
 """The time of reading one row, charged to the client."""
 
@@ -381,7 +384,7 @@ class _RangeRead:
         past = query.range_end and 0 < query.revision < revision
         pinned = _PinnedTable(table, member.group.pin(), member.group.pin()) if past else None
         visible = self._visible(pinned or table)
-        rows = ROWS_PER_TURN // 4 if past else ROWS_PER_TURN
+        rows = self._rows_per_check(ROWS_PER_TURN // 4 if past else ROWS_PER_TURN)
         try:
             if pinned is not None and counted is None and is_limited_before_sorting(query):
                 counted = yield from self._count_after_page(visible, overview)
@@ -411,6 +414,11 @@ class _RangeRead:
                 released = reply.tell()
                 release_unused_memory()
         return reply.getvalue()
+
+    def _rows_per_check(self, usual: int) -> int:
+        """The number of rows after which the read checks if its turn has time left."""
+        prefetcher = self._member.host.store.prefetcher
+        return COLD_ROWS if prefetcher is not None and prefetcher.is_cold(self.call.connection.now) else usual
 
     def _visible(self, table: TableView) -> TableView:
         return without_hidden(table, self._member.group.query(ListDeletions()), with_gaps=True)
@@ -446,7 +454,7 @@ class _RangeRead:
         if before is None:
             return None
         between = Range(before[0], query.key, MAX_PAGES_BETWEEN * query.limit, query.revision, keys_only=True)
-        rows = ROWS_PER_TURN // 4
+        rows = self._rows_per_check(ROWS_PER_TURN // 4)
         found = yield from self._collect(
             read_in_pieces(pinned, between, overview.revision, overview.compact_revision, rows, known_count=0)
         )
@@ -468,6 +476,7 @@ class _RangeRead:
                 return RANGE_TOO_LARGE
             if clock.now() >= until:
                 yield
+                until = clock.now() + MAX_TURN_TIME
 
 
 class _SinglePartRead(_RangeRead):
@@ -519,16 +528,17 @@ class _StreamedRead(_RangeRead):
         wanted = self._remaining.limit if self._remaining.limit > 0 else UNLIMITED_ROWS
         pairs: list[KeyValue] = []
         behind = 0  # Keys beyond the limit.
-        left = ROWS_PER_TURN
-        for row in rows:
-            if left <= 0:
+        clock, interval = self._member.host.clock, self._rows_per_check(UNLIMITED_ROWS)
+        left, until = ROWS_PER_TURN, clock.now() + MAX_TURN_TIME
+        for number, row in enumerate(rows, 1):
+            if left <= 0 or (number % interval == 0 and clock.now() >= until):
                 if 0 < len(pairs) < wanted:
                     if not self._send(pairs):
                         return TOO_MANY_REQUESTS
                     wanted -= len(pairs)
                     pairs = []
                 yield
-                left = ROWS_PER_TURN
+                left, until = ROWS_PER_TURN, clock.now() + MAX_TURN_TIME
             left -= 1 + len(row) // BYTES_PER_ROW_COST
             if not row:
                 continue  # A gap.

@@ -70,6 +70,16 @@ def test_the_given_number_of_revisions_is_kept() -> None:
     assert scene.status.compact_revision == scene.status.revision - 7
 
 
+def test_the_removal_pauses_while_clients_write() -> None:
+    scene = Scene(Retention(revisions=1))
+    scene.put(500)
+    scene.host.pass_time(REVISION_MODE_INTERVAL)
+    scene.put()
+    assert scene.status.is_sweeping and not scene.group.proposed
+    scene.wait(SECOND)
+    assert not scene.status.is_sweeping
+
+
 def test_compacted_rows_are_removed_without_further_writes() -> None:
     scene = Scene(Retention(revisions=1))
     scene.put(5000)

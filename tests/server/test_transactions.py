@@ -8,6 +8,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database import machine
+from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
 from ostraka.errors import NotLeader, OutcomeUnknown
 from ostraka.transport.http2.errors import Status
 
@@ -252,6 +253,15 @@ def test_a_physical_compaction_is_answered_after_the_rows_are_removed(physical):
     assert [outcome.status for outcome in outcomes] == [0]
     assert sum(1 for _ in world.group.table.scan(b"h", b"i")) == 1
     assert world.member.pending_calls == {}
+
+
+def test_a_physical_compaction_pauses_after_a_step_during_which_clients_wrote(physical):
+    world, outcomes = physical
+    world.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"other"))
+    assert steps(world, 99) == 2 and outcomes == []
+    world.host.pass_time(BUSY_SWEEP_INTERVAL)
+    steps(world, 99)
+    assert [outcome.status for outcome in outcomes] == [0]
 
 
 def test_each_step_of_a_physical_compaction_has_its_own_timeout(physical):

@@ -22,11 +22,14 @@ import msgspec
 from ostraka.database.commands import LastCompaction
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
+from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import TableView
 
 MAX_SWEEP_BYTES: Final = 2 << 20
 """Maximum size of the changes that one step reads, in bytes. Large changes take longer."""
 
+BUSY_SWEEP_INTERVAL: Final = 40 * MILLISECOND
+"""Minimum time between two `Sweep` commands while clients write. Their own entries advance the sweep, too."""
 
 CHECKSUM_MODULUS: Final = 1 << 32
 

@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
 from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.database.mvcc import decode_pair
 from ostraka.errors import NotExecuted, OstrakaError
@@ -112,13 +113,16 @@ class DefaultKV(KeyspaceKV):
 
     def compact(self, rpc: Rpc, revision: int, physical: bool) -> Steps[Result]:
         reply = yield Wait(partial(rpc.propose, request_of(rpc, Compact(revision))))
-        done = decode_reply(reply)
+        done, clock = decode_reply(reply), self._member.host.clock
         while physical and not rpc.call.over and (type(done) is CompactDone or (type(done) is SweepDone and done.more)):
+            last_revision, next_due = done.revision, clock.now() + BUSY_SWEEP_INTERVAL
             yield StopTimeout()
             try:
                 done = yield Propose(Sweep())
             except NotExecuted:
                 raise CallRefused(TIMED_OUT, "the history is compacted, but its rows are not removed yet") from None
+            if type(done) is SweepDone and done.more and done.revision != last_revision:
+                yield Pause(max(next_due - clock.now(), 0))
         return response_of(self._member.packer, done) if type(done) in (CompactDone, SweepDone) else _refusal_for(done)
 
     # Reads.

@@ -10,9 +10,11 @@ The record is in memory: after a restart, a member keeps the history for a whole
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from typing import Final
 
 from ostraka.database.commands import Command, Compact, DatabaseStatus, ReadStatus, Sweep, encode
+from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
 from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
@@ -81,9 +83,9 @@ class AutoCompaction:
         mirror = member.query(ReadMirror())  # A mirror compacts only when its source does.
         may_compact = mirror is not None and mirror.phase not in CLOSED
         if may_compact and revision > max(status.compact_revision, 0) and self._needed(status):
-            self._propose(member.access.for_server(Compact(revision)))
+            self._propose(member.access.for_server(Compact(revision)), status)
         elif status.is_sweeping:
-            self._propose(Sweep())
+            self._propose(Sweep(), status)
 
     def _compact_keyspaces(self, status: DatabaseStatus, now: Instant) -> None:
         keyspaces = self._member.keyspaces.open() if self._member.keyspaces is not None else []
@@ -102,16 +104,23 @@ class AutoCompaction:
         used = self._member.size_in_use() if self._member.quota else self._member.state_size()
         return used > FULL_RATIO * self._member.capacity()
 
-    def _propose(self, command: Command) -> None:
+    def _propose(self, command: Command, before: DatabaseStatus) -> None:
         self._proposal_pending = True
-        self._member.group.propose(Request(encode(command)), self._answered)
+        next_due = self._member.host.clock.now() + BUSY_SWEEP_INTERVAL
+        self._member.group.propose(Request(encode(command)), partial(self._answered, before.revision, next_due))
 
-    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
+    def _answered(self, revision: int, next_due: Instant, reply: bytes | None, error: OstrakaError | None) -> None:
         """Remove the compacted rows step by step. If a proposal failed, the next check continues."""
         self._proposal_pending = False
         status = None if error or self._member.host.stopped else self._member.query(ReadStatus())
-        if status is not None and status.is_sweeping:
-            self._propose(Sweep())
+        if status is None or not status.is_sweeping:
+            return
+        clock = self._member.host.clock
+        if status.revision != revision and clock.now() < next_due:
+            self._proposal_pending = True
+            clock.call_at(next_due, partial(self._answered, revision, next_due, reply, None))
+        else:
+            self._propose(Sweep(), status)
 
 
 def _ignore(result: object, error: OstrakaError | None) -> None:

@@ -35,6 +35,8 @@ def staggered_policy(chance: float) -> FlushPolicy:
     return FlushPolicy(
         flush_bytes=int(normal.flush_bytes * (0.75 + chance / 2)),
         flush_interval=int(normal.flush_interval * (0.8 + chance / 5)),
+        flush_time=int(normal.flush_time * (0.75 + chance / 2)),
+        check_interval=int(normal.check_interval * (0.8 + chance / 5)),  # Members often start in the same moment.
     )
 
 

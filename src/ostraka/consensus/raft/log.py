@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import islice
 from operator import itemgetter
 from typing import Final
 
@@ -24,6 +25,9 @@ ENTRY_OVERHEAD_BYTES: Final = 300
 
 MILESTONE_BYTES: Final = 1 << 20
 """Distance between milestones, in bytes. The size of evicted entries is recorded only at milestones."""
+
+MAX_EXTRA_EVICTED_BYTES: Final = 256 << 10
+"""Maximum size that an eviction frees beyond its need. All members evict at the same entry, so it must be quick."""
 
 _first: Final = itemgetter(0)
 
@@ -152,10 +156,11 @@ class Log:
         """If entries take more than `most` bytes of memory, evict the oldest ones, at most up to this index."""
         if self.memory_bytes <= most:
             return
-        wanted = self.memory_bytes - most * 3 // 4  # Evict more than necessary, so that evictions are rare.
+        # Evict more than necessary, so that evictions are rare.
+        wanted = self.memory_bytes - max(most * 3 // 4, most - MAX_EXTRA_EVICTED_BYTES)
         count = size = 0
         milestone = self._milestones[-1][1] if self._milestones else self._begin
-        for entry in self._entries[: max(0, upto - self.evicted.index)]:
+        for entry in islice(self._entries, max(0, upto - self.evicted.index)):
             if size + ENTRY_OVERHEAD_BYTES * count >= wanted:
                 break
             count += 1

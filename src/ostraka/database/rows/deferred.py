@@ -13,6 +13,7 @@ Evidence: tests/database/test_deferred.py; docs/decisions/0019-present-rows-are-
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from heapq import heapify, heappop
 from typing import Final
 
 from ostraka.database.mvcc import decode_pair
@@ -38,7 +39,7 @@ class DeferredRows(PlainRows):
         self._request_commit: Final = request_commit
         self._rows: Final[dict[bytes, bytes]] = {}
         self._size = 0  # Approximate size of `_rows` in bytes.
-        self._unwritten: list[bytes] = []  # The keys to write, in order. Empty while rows are collected.
+        self._unwritten: list[bytes] = []  # The keys to write, as a heap. Empty while rows are collected.
         self._snapshot: dict[bytes, bytes] | None = None  # A copy of `_rows`, which scans share until the next change.
         self._was_scanned = False  # True if a scan has needed a snapshot since the last commit.
         self._stored_marker = store.read(prefix + FIRST_ORIGINAL)
@@ -88,7 +89,8 @@ class DeferredRows(PlainRows):
 
     def begin_writing(self) -> None:
         if not self._unwritten:
-            self._unwritten = sorted(self._rows)
+            self._unwritten = list(self._rows)
+            heapify(self._unwritten)  # Sorting them all now would block requests for 10 ms.
 
     def is_writing(self) -> bool:
         return bool(self._unwritten)
@@ -100,10 +102,9 @@ class DeferredRows(PlainRows):
         if self._size > MAX_DEFERRED_BYTES or self._was_scanned:  # Each further scan would copy all rows again.
             self.begin_writing()
         self._snapshot, self._was_scanned = None, False
-        for key in self._unwritten[:ROWS_PER_COMMIT]:
-            if key in rows:
+        for _ in range(min(ROWS_PER_COMMIT, len(self._unwritten))):
+            if (key := heappop(self._unwritten)) in rows:
                 batch[key] = rows.pop(key)
-        del self._unwritten[:ROWS_PER_COMMIT]
         if (marker := self._marker if rows else None) != self._stored_marker:
             batch[self._prefix + FIRST_ORIGINAL] = self._stored_marker = marker
         super().write(batch)

@@ -95,6 +95,7 @@ bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	benchmarks/peers/build.sh $(PEERS)
 	$(RUN_PEERS) -rows '^put (1|256)$$|hot' bench
 	$(RUN_PEERS) -systems ostraka,etcd,floor tail
+	$(COMPILED)/bin/python benchmarks/pauses.py
 
 RUN_PEERS := $(PEERS)/bin/peers -dir $(PEERS) -ostraka $(COMPILED)/bin/ostraka -etcd $(ETCD)/etcd
 

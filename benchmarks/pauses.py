@@ -1,10 +1,9 @@
-"""Measures how long other clients wait while members do long work.
+"""Measures how long other clients wait while a member reads from the disk, or deletes many keys.
 
-    build/compiled/bin/python benchmarks/pauses.py [--only upkeep,cold,deletion] [--keys 1000000] [--rate 4000]
+    build/compiled/bin/python benchmarks/pauses.py [--only cold,deletion] [--keys 1000000] [--read-delay 0] [--watch]
 
 Another process sends requests at a fixed rate, whether answers come or not. Latency counts from the planned time.
 
-upkeep    Three members with 200 MB get `--rate` puts/s: alone, and during a compaction, a backup and a snapshot.
 cold      One member with `--keys` keys gets 200 gets/s of one key, while 64 callers read random keys, or one reads
           pages. Its files are evicted from the kernel's cache five times a second, as if they were far larger than it.
 deletion  The same member gets 200 puts/s, while all these keys are deleted. Every second put is in their range.
@@ -27,16 +26,15 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 import catching_up
-from backups import ETCDCTL, save
+from backups import ETCDCTL
 from filling import VALUES, fill, key
-from hostile import leader
 from versus.main import REPOSITORY
 from versus.usage import describe_machine, memory_kib
 
 from ostraka.client import AsyncClient, Client
 from ostraka.harness.cluster import SERVE, Cluster
 
-LOW_RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
+RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
 STRACE = ("strace", "-D", "-f", "--seccomp-bpf", "-o", os.devnull, "--trace=pread64")
 Call = Callable[[AsyncClient], Awaitable[object]]
 
@@ -53,7 +51,7 @@ async def get(client: AsyncClient) -> None:
     await client.get(key(0))
 
 
-def send(endpoints: list[str], call: Call, rate: int, pipe: Connection) -> None:
+def send(endpoints: list[str], call: Call, pipe: Connection) -> None:
     """Send calls until the pipe has a message, and answer with their latencies."""
     took: list[float] = []
 
@@ -69,7 +67,7 @@ def send(endpoints: list[str], call: Call, rate: int, pipe: Connection) -> None:
             while not pipe.poll():
                 while due < time.monotonic():
                     calls.create_task(timed(client, due))
-                    due += 1 / rate
+                    due += 1 / RATE
                 await asyncio.sleep(max(due - time.monotonic(), 0.001))
 
     gc.disable()
@@ -78,11 +76,11 @@ def send(endpoints: list[str], call: Call, rate: int, pipe: Connection) -> None:
 
 
 @contextlib.contextmanager
-def row(name: str, endpoints: list[str], call: Call, rate: int) -> Iterator[list[str]]:
+def row(name: str, endpoints: list[str], call: Call) -> Iterator[list[str]]:
     """Print the latency of the calls during a block, and the notes that the block adds."""
     context = multiprocessing.get_context("spawn")
     here, there = context.Pipe()
-    sender = context.Process(target=send, args=(endpoints, call, rate, there), daemon=True)
+    sender = context.Process(target=send, args=(endpoints, call, there), daemon=True)
     sender.start()
     there.close()
     here.recv()
@@ -97,22 +95,13 @@ def row(name: str, endpoints: list[str], call: Call, rate: int) -> Iterator[list
     print(f"| {name} | {seconds:.1f} | {cells} | {', '.join(notes)} |", flush=True)
 
 
-def upkeep(cluster: Cluster, rate: int) -> None:
-    catching_up.fill(cluster.endpoints, 20_000, 10_000)
-    first = leader(cluster)
-    with Client([first.endpoint], timeout=120) as client, tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
-        with row("flushes", [first.endpoint], put, rate):
-            time.sleep(20)
-        with row("a compaction of the history", [first.endpoint], put, rate):
-            client.compact(client.status().revision, physical=True)
-        with row("a backup", [first.endpoint], put, rate):
-            subprocess.run(save(first, Path(memory) / "backup.db"), check=True, capture_output=True)
-        with row("a snapshot for a new member", [first.endpoint], put, rate):
-            catching_up.by_a_snapshot(cluster)
+def disk_bytes(cluster: Cluster) -> int:
+    """The bytes that the member has read from the disk, and not from the kernel's cache."""
+    return int(Path(f"/proc/{cluster.nodes[0].pid}/io").read_text().split("read_bytes:")[1].split()[0])
 
 
 async def read_cold(cluster: Cluster, call: Call, callers: int) -> str:
-    end, count = time.monotonic() + COLD_SECONDS, 0
+    end, count, before = time.monotonic() + COLD_SECONDS, 0, disk_bytes(cluster)
 
     async def read(client: AsyncClient) -> None:
         nonlocal count
@@ -129,7 +118,8 @@ async def read_cold(cluster: Cluster, call: Call, callers: int) -> str:
 
     async with AsyncClient(cluster.endpoints, timeout=60) as client:
         await asyncio.gather(evict(), *(read(client) for _ in range(callers)))
-    return f"{count / COLD_SECONDS:,.0f} reads/s"
+    size = (disk_bytes(cluster) - before) / count / 1000
+    return f"{count / COLD_SECONDS:,.0f} reads/s, each with {size:.1f} kB from the disk"
 
 
 def cold(cluster: Cluster, keys: int) -> None:
@@ -137,11 +127,11 @@ def cold(cluster: Cluster, keys: int) -> None:
         async for _ in client.scan(prefix=key(random.randrange(keys))[:-5]):
             pass
 
-    with row("no work", cluster.endpoints, get, LOW_RATE):
+    with row("no work", cluster.endpoints, get):
         time.sleep(COLD_SECONDS)
-    with row("gets from the disk", cluster.endpoints, get, LOW_RATE) as notes:
+    with row("gets from the disk", cluster.endpoints, get) as notes:
         notes.append(asyncio.run(read_cold(cluster, lambda c: c.get(key(random.randrange(keys))), COLD_CALLERS)))
-    with row("ranges from the disk", cluster.endpoints, get, LOW_RATE) as notes:
+    with row("ranges from the disk", cluster.endpoints, get) as notes:
         notes.append(asyncio.run(read_cold(cluster, page, 1)))
 
 
@@ -162,12 +152,12 @@ def deletion(cluster: Cluster, is_watched: bool) -> None:
     pid = cluster.nodes[0].pid
     assert pid is not None
     with Client(cluster.endpoints, timeout=120) as client:
-        with row("a deletion", cluster.endpoints, put_anywhere, LOW_RATE) as notes:
+        with row("a deletion", cluster.endpoints, put_anywhere) as notes:
             before = memory_kib(pid)[1] >> 10
             with watching(cluster.endpoints[0]) if is_watched else contextlib.nullcontext():
                 notes.append(f"{client.delete(prefix='key/').deleted:,} keys")
             notes.append(f"peak memory from {before} to {memory_kib(pid)[1] >> 10} MiB")
-        with row("a read of the deleted range", cluster.endpoints, put, LOW_RATE):
+        with row("a read of the deleted range", cluster.endpoints, put):
             list(client.scan(prefix="key/", keys_only=True))
             time.sleep(1)
 
@@ -175,9 +165,8 @@ def deletion(cluster: Cluster, is_watched: bool) -> None:
 def main() -> None:
     """Print one table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default="upkeep,cold,deletion")
+    parser.add_argument("--only", default="cold,deletion")
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--rate", type=int, default=4000)
     parser.add_argument(
         "--read-delay", type=int, default=0, help="for cold: µs that strace adds to each read of a file"
     )
@@ -188,19 +177,14 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=place) as directory:
         print(describe_machine(Path(directory)))
         print("| during | seconds | p50, ms | p99 | p99.9 | longest | |\n|---|---:|---:|---:|---:|---:|---|")
-        if "upkeep" in options.only:
-            with Cluster(Path(directory) / "three", 3, flags=flags) as cluster:
-                cluster.start()
-                upkeep(cluster, options.rate)
-        if options.only != "upkeep":
-            delay = (*STRACE, f"--inject=pread64:delay_enter={options.read_delay}") if options.read_delay else ()
-            with Cluster(Path(directory) / "one", 1, command=(*delay, *SERVE), flags=flags) as cluster:
-                fill(cluster, options.keys)
-                cluster.start()
-                if "cold" in options.only:
-                    cold(cluster, options.keys)
-                if "deletion" in options.only:
-                    deletion(cluster, options.watch)
+        delay = (*STRACE, f"--inject=pread64:delay_enter={options.read_delay}") if options.read_delay else ()
+        with Cluster(Path(directory) / "one", 1, command=(*delay, *SERVE), flags=flags) as cluster:
+            fill(cluster, options.keys)
+            cluster.start()
+            if "cold" in options.only:
+                cold(cluster, options.keys)
+            if "deletion" in options.only:
+                deletion(cluster, options.watch)
 
 
 if __name__ == "__main__":

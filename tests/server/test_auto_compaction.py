@@ -75,6 +75,7 @@ def test_the_removal_pauses_while_clients_write() -> None:
     scene.put(500)
     scene.host.pass_time(REVISION_MODE_INTERVAL)
     scene.put()
+    scene.group.decide()
     assert scene.status.is_sweeping and not scene.group.proposed
     scene.wait(SECOND)
     assert not scene.status.is_sweeping

@@ -2,6 +2,7 @@
 
 import ast
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,7 @@ from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
 from ostraka.transport import wire
 
-from .spread import LEDGER, MIDDLE, RIGHT, step
+from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
 
 TXN = TxnId(1, 9, 9, 9)
 LOCK = Propose(MIDDLE, Prepare(TXN, 1, (), (Write(b"k", b"locked", 0),)))
@@ -272,3 +273,20 @@ def test_each_query_that_the_source_asks_can_travel():
             queries = [each.args[1] for each in calls if getattr(each.func, "id", "") in ("Ask", "ask")]
             asked |= {ast.unparse(each.func) for each in queries if isinstance(each, ast.Call)}
     assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in ANSWER_TYPES}
+
+
+def test_keys_on_the_disk_are_loaded_together_before_another_node_gets_them(cluster):
+    loads = []
+    prefetcher = SimpleNamespace(
+        is_cold=lambda now: True, probe=lambda read: loads.append if len(loads) < 2 else read()
+    )
+    for node in NODES[MIDDLE]:
+        cluster.nodes[node].host.store.prefetcher = prefetcher
+    cold = cluster.launch(5, step(Ask(MIDDLE, ReadKeys([b"k", b"l"], [1 << 40] * 2, 0))))
+    other = cluster.launch(5, step(Ask(MIDDLE, HasLocks(TXN))))
+    cluster.until(lambda: other)
+    for loaded in loads:
+        assert not cold
+        loaded()
+        cluster.pause(5)
+    assert len(loads) == 2 and [[pair.value for pair in pairs] for pairs in cold[0]] == [[b"0"], []]

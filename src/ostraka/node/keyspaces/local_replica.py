@@ -11,14 +11,15 @@ from msgspec.structs import replace
 
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.ids import Duration, Index
-from ostraka.model.machine import Outcome
+from ostraka.model.machine import Outcome, TableView
 from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import NO_REPLICA, Respond
+from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, Sampler
-from ostraka.sharding.commands import GroupLoad, OwnedRange, ReadLoad, Snapshot, encode
+from ostraka.sharding.commands import GroupLoad, OwnedRange, ReadAt, ReadKeys, ReadLoad, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import QUERY_DECODERS, Action, Fate, RemoteResult, RemoteStep, decode_step
 
@@ -78,8 +79,13 @@ class LocalReplica:
         elif wait and self.group.query(query):
             self._waiting.setdefault(query, {})[ready] = None
             self._host.clock.call_at(self._host.clock.now() + wait, partial(self._end_wait, query, ready))
+        elif (prefetcher := self._host.store.prefetcher) is not None and prefetcher.is_cold(self._host.clock.now()):
+            KeyLoader(prefetcher, self._table_of).load(_single_keys(query), partial(ready, None))
         else:
             ready(None)
+
+    def _table_of(self, key: bytes) -> TableView | None:
+        return None if self.has_ended or self._host.stopped else self.group.table
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         self._sampler.observe(outcome.changes)
@@ -155,6 +161,12 @@ class LocalReplica:
         if step.ranges == self._digest:
             return self._without_ranges
         return encode(snapshot) if step.action in (Action.READ_INDEX, Action.READ_CLOCK) else b""
+
+
+def _single_keys(query: Any) -> list[tuple[bytes, int]]:
+    if type(query) is ReadKeys:
+        return list(zip(query.keys, query.timestamps, strict=False))
+    return [(query.query.key, query.timestamp)] if type(query) is ReadAt and not query.query.range_end else []
 
 
 def _fate_of(error: OstrakaError) -> Fate:

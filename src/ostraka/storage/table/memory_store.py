@@ -12,7 +12,7 @@ from ostraka.errors import Corruption
 from ostraka.storage.disk import Post
 from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
-from ostraka.storage.table.table import Compacted, Flushed, Table
+from ostraka.storage.table.table import Compacted, Flushed, Prefetcher, Table
 
 UNLIMITED: Final = 1 << 62  # A number of misses that no table reaches.
 _MEMORY_MARK: Final = b"\xc1 reference to: "  # Not random: simulated clients never write it.
@@ -26,7 +26,7 @@ class MemoryStore:
 
     def __init__(self, post: Post, misses_before_index: int = UNLIMITED) -> None:
         self.misses_before_index: Final = misses_before_index
-        self.prefetcher: Final[None] = None
+        self.prefetcher: Prefetcher | None = None
         self._post: Final = post
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 import pytest
 
 from ostraka.database.commands import VERSION_11, Compare, DeleteDone, DeleteRange, Put, PutDone, Range, Txn, TxnDone
 from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.group import Group
+from ostraka.sharding.batches import MAX_CALLER_WAIT
 from ostraka.sharding.commands import (
     MAX_PART_KEYS,
     AbortRequest,
@@ -27,6 +30,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.permissions import PermissionsChanged, permitted, require
 from ostraka.sharding.recovery import propose
+from ostraka.sharding.steps import Pause
 
 from .local_group import LocalGroup, key, make_ledger_shard, make_shard, prepare, txn
 from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
@@ -60,8 +64,41 @@ def test_many_puts_need_one_command_in_each_group_and_get_a_revision_each(keyspa
     replies = together(keyspace, *[keyspace.coordinator.execute(Put(name, name)) for name in names])
     assert keyspace.kinds().count(PrepareBatch) == keyspace.kinds().count(DecideBatch) == 1
     assert len(keyspace.kinds()) == 6 and not any(keyspace.locks().values())
-    for count, reply in enumerate(replies, 1):
-        assert set(values(keyspace, reply.revision)) == {name.decode() for name in names[:count]}
+    for length, reply in enumerate(replies, 1):
+        assert set(values(keyspace, reply.revision)) == {name.decode() for name in names[:length]}
+
+
+@pytest.fixture
+def slow(keyspace):
+    """A keyspace whose batches seem to take a second."""
+    keyspace.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 1, now=count(0, SECOND).__next__)
+    return keyspace
+
+
+def test_callers_that_return_one_by_one_share_a_batch_and_its_entry_releases_the_last_locks(slow):
+    def caller(number):
+        yield from slow.coordinator.execute(Put(b"z%d" % number))
+        if number < 10:
+            yield Pause((1 + number) * MILLISECOND)
+            yield from slow.coordinator.execute(Put(b"z%d" % number))
+
+    before = slow.groups[RIGHT].applied
+    assert together(slow, *map(caller, range(12))) == [None] * 12
+    assert [each.count for each in slow.proposed if isinstance(each, DecideBatch)] == [12, 10]
+    assert slow.groups[RIGHT].applied - before == 3 and not any(slow.locks().values())
+
+
+def test_batches_wait_less_and_less_often_for_callers_that_do_not_return(slow):
+    waits = []
+    for number in range(16):
+        slow.finish(*start_together(slow, *[slow.coordinator.execute(Put(b"z%d" % each)) for each in range(8)]))
+        while slow.disk.waiting:
+            slow.turn()
+        if slow.locks()[RIGHT]:
+            waits.append(number)
+        slow.advance(MAX_CALLER_WAIT + 1)
+        assert not slow.locks()[RIGHT]
+    assert waits == [0, 1, 3, 7, 15]
 
 
 @pytest.mark.parametrize("prefix", [b"a", b"z"])

@@ -14,7 +14,7 @@ from typing import Final
 
 from ostraka.database.commands import LeaseId
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
-from ostraka.model.ids import MILLISECOND, Duration, GroupId
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.sharding.commands import (
     ABORTED,
     MAX_PART_KEYS,
@@ -48,6 +48,11 @@ MIN_TICKETS_TO_WAIT: Final = 8
 MAX_BATCH_WAIT: Final[Duration] = 200 * MILLISECOND
 """The maximum length of this wait."""
 
+MAX_CALLER_WAIT: Final[Duration] = 40 * MILLISECOND
+"""The maximum wait for the next requests of a batch's callers. It is below `RESOLVE_TIMEOUT`."""
+MAX_BATCHES_WITHOUT_WAIT: Final = 32
+"""If callers don't return in time, the number of batches until the next such wait doubles, up to this limit."""
+
 GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
 """The time after which a batch goes on without the groups that have not answered. It is below `HOLDER_TIMEOUT`."""
 
@@ -68,18 +73,29 @@ class _Batch:
         self.outcome: Outcome | None = Outcome(ABORTED)  # None: only the ledger knows it.
         self.due: Final = Signal()
         self.prepared: Final = Signal()
+        self.decided: Final = Signal()
         self.ended: Final = Signal()
 
 
 class Batches:
     """The batches of one coordinator."""
 
-    def __init__(self, ledger: GroupId, new_txn: Callable[[Timestamp], TxnId]) -> None:
+    def __init__(self, ledger: GroupId, new_txn: Callable[[Timestamp], TxnId], now: Callable[[], Instant]) -> None:
         self._ledger: Final = ledger
         self._new_txn: Final = new_txn
+        self._now: Final = now
         self._next: _Batch | None = None  # The batch that takes new tickets.
         self._under_way = 0  # The number of tickets in batches that have begun.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
+        self._expected = 0  # The number of further tickets at which `_returned` is given.
+        self._returned = Signal()
+        self._backoff = 0  # The number of batches that don't wait if the next wait for callers fails.
+        self._without_wait = 0  # The number of the next batches that don't wait for their callers.
+
+    @property
+    def is_busy(self) -> bool:
+        """True if the next batch waits for earlier ones."""
+        return self._under_way >= MIN_TICKETS_TO_WAIT
 
     def commit(self, ticket: Ticket | None) -> Work[Timestamp]:
         """Try to commit a transaction in the next batch. Returns its timestamp, or ABORTED if it was not executed.
@@ -98,8 +114,11 @@ class Batches:
         elif place + 1 >= MAX_BATCH_TICKETS or batch.size >= MAX_BATCH_BYTES:
             self._next = None
             batch.due.give()
+        self._expected -= 1
+        if self._expected == 0:
+            self._returned.give()
         try:
-            yield Wait(ticket)
+            yield Wait(batch.decided, ticket)
         except TimedOut as error:
             batch.skipped.add(place)
             if not ticket.is_in_doubt:
@@ -112,27 +131,47 @@ class Batches:
         count = 0
         try:
             yield from self._collect(batch)
-            count = len(batch.tickets)
+            count, began = len(batch.tickets), self._now()
             self._under_way += count
             snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
             txn = self._new_txn(snapshot.timestamp)
             yield from self._prepare(batch, txn, snapshot.ranges)
             if len(batch.skipped) < count:
                 yield from self._decide(batch, txn)
+                yield from self._await_callers(batch, self._now() - began)
         except (NotExecuted, OutcomeUnknown):
             pass  # Each ticket tells whether it may have been executed.
         self._under_way -= count
         # In this order, a group gets the `Resolve` first, and the commands of the next writers in the same entry.
-        if self._next is not None and self._under_way < MIN_TICKETS_TO_WAIT:
+        if self._next is not None and not self.is_busy:
             self._next.due.give()
         batch.ended.give()
-        for ticket in batch.tickets:
-            ticket.give()
+        batch.decided.give()
+
+    def _await_callers(self, batch: _Batch, duration: Duration) -> Work[None]:
+        """Answer the callers, and wait for most of their next requests, at most as long as the batch took.
+
+        Otherwise the callers would form two halves that take turns, with twice as many log entries. The locks stay
+        meanwhile, so that their release needs no entry of its own. Callers that read first would wait for these locks.
+        """
+        callers = len([each for each in batch.tickets if not each.reads])
+        if callers < MIN_TICKETS_TO_WAIT or self._under_way - len(batch.tickets) >= MIN_TICKETS_TO_WAIT:
+            return
+        if self._without_wait:
+            self._without_wait -= 1
+            return
+        self._expected, self._returned = 5 * callers // 6, Signal()
+        batch.decided.give()
+        yield from _wait(self._returned, min(duration, MAX_CALLER_WAIT))
+        if self._expected <= 0:
+            self._backoff = 0
+        else:
+            self._without_wait, self._backoff = self._backoff, min(2 * self._backoff + 1, MAX_BATCHES_WITHOUT_WAIT)
 
     def _collect(self, batch: _Batch) -> Work[None]:
         """Take tickets until the earlier batches have ended, and then until the end of the turn."""
         try:
-            if self._under_way >= MIN_TICKETS_TO_WAIT:
+            if self.is_busy:
                 yield from _wait(batch.due, MAX_BATCH_WAIT)
             yield Pause(0)
         finally:
@@ -142,8 +181,7 @@ class Batches:
     def _prepare(self, batch: _Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
         """Lock the keys in all groups but the ledger. Skip the transactions that lack some of their locks."""
         for place, ticket in enumerate(batch.tickets):
-            for group, part in _parts(ranges, ticket, place).items():
-                batch.parts.setdefault(group, []).append(part)
+            _add_parts(batch.parts, ranges, ticket, place)
         others = sorted(batch.parts.keys() - {self._ledger})
         batch.awaited.update(set(others) - self._silent)
         for group in sorted(batch.awaited):
@@ -207,23 +245,23 @@ class Batches:
         return reply if isinstance(reply, Outcome) else Outcome(ABORTED)
 
 
-def _parts(ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> dict[GroupId, Part]:
-    """The part of a transaction in each group that owns some of its keys."""
-    parts: dict[GroupId, Part] = {}
-
-    def part_with(key: bytes) -> Part:
-        group = owner_of(ranges, key)
-        if group not in parts:
-            parts[group] = Part(place, [], [], [], ticket.request[1])
-        return parts[group]
-
-    for sub, (key, value) in enumerate(ticket.values.items(), place * MAX_PART_KEYS):
-        part_with(key).writes.append(Write(key, value, sub))
+def _add_parts(parts: dict[GroupId, list[Part]], ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> None:
+    """Add the part of a transaction for each group that owns some of its keys."""
+    sub, start = place * MAX_PART_KEYS, ticket.request[1]
+    for key, value in ticket.values.items():
+        _part_in(parts, owner_of(ranges, key), place, start).writes.append(Write(key, value, sub))
+        sub += 1
     for compare in ticket.compares:
-        part_with(compare.key).compares.append(compare)
+        _part_in(parts, owner_of(ranges, compare.key), place, start).compares.append(compare)
     for key in ticket.reads:
-        part_with(key).reads.append(key)
-    return parts
+        _part_in(parts, owner_of(ranges, key), place, start).reads.append(key)
+
+
+def _part_in(parts: dict[GroupId, list[Part]], group: GroupId, place: int, start: Timestamp) -> Part:
+    found = parts.setdefault(group, [])
+    if not found or found[-1].place != place:
+        found.append(Part(place, [], [], [], start))
+    return found[-1]
 
 
 def _places_by_lease(tickets: dict[int, Ticket]) -> tuple[tuple[LeaseId, tuple[int, ...]], ...]:

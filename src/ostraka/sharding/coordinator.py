@@ -43,7 +43,7 @@ from ostraka.errors import (
     Refused,
     TimedOut,
 )
-from ostraka.model.ids import GroupId, Index, NodeId
+from ostraka.model.ids import GroupId, Index, Instant, NodeId
 from ostraka.sharding import reads
 from ostraka.sharding.balancing import Balancer
 from ostraka.sharding.batches import UNDECIDED, Batches
@@ -143,6 +143,7 @@ class Coordinator:
         life: int,
         version: Callable[[], int] = lambda: COMMAND_VERSION,
         memory: ReadMemory | None = None,
+        now: Callable[[], Instant] = lambda: 0,
     ) -> None:
         """`life`: a new random number at each start of the node. `version`: the cluster's command version."""
         self._version: Final = version
@@ -153,7 +154,7 @@ class Coordinator:
         self._number = 0
         self._is_upgraded = False
         self._queues: Final = KeyQueues()
-        self._batches: Final = Batches(ledger, self._new_txn)
+        self._batches: Final = Batches(ledger, self._new_txn, now)
         self.leases: Final = Leases(ledger, self._attempt_on_terms)
         self._memory: Final = memory or ReadMemory()
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
@@ -239,7 +240,7 @@ class Coordinator:
 
     def _has_company(self, own_keys: int) -> bool:
         """True if a request should try a batch, because this node is writing other keys than the request's own."""
-        return len(self._queues) > own_keys and self.is_upgraded()
+        return self._batches.is_busy or (len(self._queues) > own_keys and self.is_upgraded())
 
     def _execute_in(self, group: GroupId, execute: Execute, key: bytes) -> Work[Reply]:
         """Execute a command in the group that owns all its keys. Returns its result, or the reason to try again."""

@@ -10,7 +10,6 @@ would never find the key unlocked. They get a chance after `MAX_BURST` writers.
 
 from __future__ import annotations
 
-from collections import deque
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration
@@ -28,7 +27,7 @@ class _Queue:
     __slots__ = ("served", "waiting", "written")
 
     def __init__(self) -> None:
-        self.waiting: deque[Signal] = deque()
+        self.waiting: list[Signal] = []
         self.served = 0
         self.written: Timestamp = 0  # The commit timestamp of the last writer.
 
@@ -77,6 +76,6 @@ class KeyQueues:
         queue = self._queues[key]
         queue.written = max(queue.written, written)
         if queue.waiting:
-            queue.waiting.popleft().give()
+            queue.waiting.pop(0).give()
         else:
             del self._queues[key]

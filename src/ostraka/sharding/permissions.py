@@ -114,8 +114,8 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
                 yield from check(ledger, version)
             raise error
         command = step.command if type(step) is Propose else None
-        decides = isinstance(command, Decide | PrepareAndDecide)
-        ticket = step.signal if type(step) is Wait else None
+        decides = command is not None and isinstance(command, Decide | PrepareAndDecide)
+        ticket = step.subject if type(step) is Wait else None
         if type(ticket) is Ticket:
             ticket.permissions = version
         elif version and isinstance(command, Decide):

@@ -113,6 +113,7 @@ class Wait(msgspec.Struct, frozen=True, gc=False):
     """Wait until another work has given the signal. Result: None."""
 
     signal: Signal
+    subject: object = None  # For a work that wraps this one: see `permissions.permitted`.
 
 
 class Together(msgspec.Struct, frozen=True, gc=False):

@@ -15,16 +15,13 @@ from ostraka.database.txn import txn_error
 from ostraka.sharding.commands import ABORTED, MAX_PART_KEYS, KeyRange, Timestamp, Value, bytes_of, value_with
 from ostraka.sharding.groups.execution import is_blind
 from ostraka.sharding.groups.locks import is_one_key
-from ostraka.sharding.steps import Signal
 
 MAX_TICKET_BYTES: Final = 64 << 10
 """Maximum size of the keys and values of a ticket. A larger transaction gains little from a batch."""
 
 
-class Ticket(Signal):
-    """A transaction that waits for its batch. The signal is given when the batch has ended."""
-
-    __slots__ = ("compares", "is_in_doubt", "permissions", "reads", "request", "size", "timestamp", "values")
+class Ticket:
+    """A transaction that waits for its batch."""
 
     def __init__(
         self,
@@ -34,7 +31,6 @@ class Ticket(Signal):
         request: tuple[bytes, Timestamp, Timestamp] = (b"", 0, 0),
     ) -> None:
         """`values`: those to write. `request`: the id, start and first start of an interactive transaction."""
-        super().__init__()
         self.values = values
         self.compares = compares
         self.reads = reads

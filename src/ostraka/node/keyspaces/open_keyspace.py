@@ -60,7 +60,7 @@ class OpenKeyspace:
         self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
         life = host.dice.getrandbits(62)
         self.coordinator: Final = Coordinator(
-            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory
+            keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory, host.clock.now
         )
         self.version: Final = version
         self.reservations: Final = Reservations(host.clock)

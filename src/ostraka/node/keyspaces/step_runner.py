@@ -173,6 +173,10 @@ class _Run:
         self._turn += 1
         runner, turn = self._runner, self._turn
         match step:
+            case Wait(signal):
+                if signal.happened:
+                    return None
+                signal.listeners.append(partial(self._on_result, turn, None))
             case Ask(group, query):
                 runner.routes.to(group).ask(query, 0, partial(self._on_answer, turn))
             case ReadIndex(group):
@@ -192,10 +196,6 @@ class _Run:
                 return self._wait_while(runner.routes.to(group), HasLocks(holder), duration)
             case ClockPassed(ledger, timestamp, duration):
                 return self._wait_while(runner.routes.to(ledger), IsNewest(timestamp), duration)
-            case Wait(signal):
-                if signal.happened:
-                    return None
-                signal.listeners.append(partial(self._on_result, turn, None))
             case Together(works):
                 if not works:
                     return []

@@ -1,0 +1,121 @@
+"""A cluster that looks after itself: full and dead nodes, and servers with several processes. Run it with pytest."""
+
+import json
+import signal
+import time
+from functools import partial
+from random import Random
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.client import Client
+from ostraka.errors import NoSpace
+from ostraka.harness.cluster import Cluster, free_ports
+from ostraka.model.ids import SECOND
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.workloads.buckets import BucketClients
+from tests.process.test_data_nodes import children, has_ended
+
+
+class Operator:
+    def __init__(self, cluster, capsys):
+        self.cluster, self.capsys = cluster, capsys
+
+    def run(self, command, code=0):
+        found = main([*command.split(), "--endpoints", self.cluster.nodes[0].endpoint, "--timeout", "30"])
+        output = "".join(self.capsys.readouterr())
+        assert found == code, output
+        return output
+
+    def until(self, condition, meanwhile=lambda: None):
+        """Wait for a condition on the nodes by name, and for the end of all moves. Replicas never share a machine."""
+        deadline = time.monotonic() + 60
+        while True:
+            listed = json.loads(self.run("nodes -o json"))
+            machines, groups = {each["id"]: each["machine"] for each in listed["nodes"]}, listed.get("groups", [])
+            for group in groups:
+                staying = set(group["nodes"]).difference(group.get("leaving", ()))
+                assert len({machines[node] for node in staying}) == len(staying), listed
+            if condition({each["name"]: each for each in listed["nodes"]}) and all("reason" not in g for g in groups):
+                return
+            assert time.monotonic() < deadline, listed
+            meanwhile()
+            time.sleep(0.3)
+
+
+def is_empty(node):
+    return not node.keys() & {"replicas", "stores_buckets", "storesBuckets"}
+
+
+def test_processes_get_their_share_and_restart_together(tmp_path, capsys):
+    with Cluster(tmp_path, 3) as cluster:
+        cluster.start()
+        operator = Operator(cluster, capsys)
+        operator.run("keyspace create orders --sharded --groups 4")
+        operator.run("put k v --keyspace orders")
+        flags = {each: ("--processes=2", f"--process-peer-port={free_ports(1)[0]}") for each in cluster.nodes}
+        stops = [(each, signal.SIGTERM) for each in cluster.nodes]
+        for node, stop in (*stops, (cluster.nodes[1], signal.SIGKILL), stops[2]):
+            further = children(node.pid)
+            node.signal(stop)
+            node.process.wait()
+            cluster.launch(node, flags[node])
+            cluster.await_ready()
+            assert all(map(has_ended, further))
+            operator.until(lambda nodes, second=f"{node.name}.2": nodes.get(second, {}).get("replicas") == 2)
+        assert operator.run("get k --keyspace orders").endswith("v\n")
+
+
+def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, capsys):
+    with Cluster(tmp_path, 3, flags=["--repair-after=4s"]) as cluster:
+        cluster.start()
+        operator, full, dice = Operator(cluster, capsys), cluster.nodes[2], Random(1)
+        full.kill()
+        cluster.launch(full, ["--quota-backend-bytes=1000000"])
+        dying = cluster.add_data_node()
+        cluster.add_data_node()
+        cluster.await_ready()
+        operator.run("keyspace create orders --sharded --groups 5")
+        operator.run("bucket create files --type register")
+        with Client(full.endpoint, keyspace="orders", timeout=30) as orders, Client(full.endpoint) as client:
+
+            def write(size=10):
+                orders.put(dice.randbytes(4), dice.randbytes(size))
+                client.bucket("files").register(dice.randbytes(4)).assign(dice.randbytes(size))
+
+            for _ in range(40):
+                write(100_000)
+            with pytest.raises(NoSpace):
+                operator.until(lambda nodes: False, partial(client.put, "default", "v"))
+            operator.until(lambda nodes: nodes[full.name]["state"] == "active", write)
+            time.sleep(3)
+            client.put("default", "v")
+        dying.kill()
+        operator.until(lambda nodes: is_empty(nodes["d1"]))
+        cluster.launch(dying)
+        operator.until(lambda nodes: not is_empty(nodes["d1"]))
+
+
+class ClientsOfAbsentNodes(BucketClients):
+    """Beside the drawn faults, one node is cut off until about the time when it is dropped, or joins again."""
+
+    def __init__(self, world, dice):
+        super().__init__(world, dice)
+        self._quorums = 2, 2, 2
+
+    def set_up(self):
+        world = self._world
+        world.wait_until(self.is_ready, "nodes have opened the buckets")
+        world.damage_limits.only = []
+        absent = self._dice.choice(world.all_nodes)
+        links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and absent in (a, b)]
+        tenths = range(5, self._dice.randrange(30, 65))
+        for tenth in tenths:  # Other faults heal links.
+            world.at(world.now + tenth * SECOND // 10, partial(world.network.cut, links))
+            world.at(world.now + tenths.stop * SECOND // 10, partial(world.network.heal, links))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_dropped_node_that_returns_breaks_no_rule_of_buckets(seed):
+    World(seed, workload=lambda *given: ClientsOfAbsentNodes(*given), nodes=3, data_nodes=1).run()

@@ -112,6 +112,7 @@ soak: install
 	$(BIN)/python -m tests.soak.table
 	$(BIN)/python -m tests.soak.zones
 	$(BIN)/python -m tests.soak.zones --consensus multipaxos
+	$(BIN)/pytest tests/soak/healing.py
 	$(BIN)/ostraka demo --nodes 9 > /dev/null
 	$(BIN)/python -m tests.soak.sharded_leases
 	$(MAKE) compiled

@@ -48,6 +48,7 @@ def test_a_restart_changes_the_attributes_and_keeps_the_state(store) -> None:
         (c.AddNode(replace(NODE, id=8, name="e")), "the peer URL peer-7 belongs to node 7"),
         (c.UpdateNode(replace(NODE, name="m")), "the name 'm' belongs to member 1"),
         (c.UpdateNode(replace(NODE, id=8)), "there is no node '8'"),
+        (c.SetNodeState(NODE.id, c.NodeState.DRAINING, active=3), "another node has just left"),
         (c.SetNodeState(8, c.NodeState.DRAINING), "there is no node '8'"),
         (c.SetNodeState(1, c.NodeState.REMOVED), "remove it with `ostraka member remove`"),
     ],

@@ -14,6 +14,7 @@ from ostraka.errors import NoSpace
 from ostraka.harness.cluster import Cluster, free_ports
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import World
+from ostraka.simulation.faults.faults import Breaks, Crashes, Delays, Duplicates, Losses
 from ostraka.simulation.workloads.buckets import BucketClients
 from tests.process.test_data_nodes import children, has_ended
 
@@ -75,6 +76,7 @@ def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, cap
         cluster.launch(full, ["--quota-backend-bytes=1000000"])
         dying = cluster.add_data_node()
         cluster.add_data_node()
+        cluster.add_data_node()
         cluster.await_ready()
         operator.run("keyspace create orders --sharded --groups 5")
         operator.run("bucket create files --type register")
@@ -97,8 +99,20 @@ def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, cap
         operator.until(lambda nodes: not is_empty(nodes["d1"]))
 
 
+def test_drains_that_can_not_end_say_why(tmp_path, capsys):
+    with Cluster(tmp_path, 1) as cluster:
+        cluster.start()
+        operator, other = Operator(cluster, capsys), cluster.add_data_node()
+        cluster.await_ready()
+        operator.run("keyspace create orders --sharded --groups 2 --replicas 1")
+        other.kill()
+        operator.until(lambda nodes: nodes["d1"]["state"] == "silent")
+        shown = operator.run(f"node drain {cluster.nodes[0].name}", code=1)
+        assert "the node is not drained" in shown and "d1 does not answer" in shown
+
+
 class ClientsOfAbsentNodes(BucketClients):
-    """Beside the drawn faults, one node is cut off until about the time when it is dropped, or joins again."""
+    """One node is cut off until about the time when it is dropped, or joins again."""
 
     def __init__(self, world, dice):
         super().__init__(world, dice)
@@ -107,15 +121,13 @@ class ClientsOfAbsentNodes(BucketClients):
     def set_up(self):
         world = self._world
         world.wait_until(self.is_ready, "nodes have opened the buckets")
-        world.damage_limits.only = []
         absent = self._dice.choice(world.all_nodes)
         links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and absent in (a, b)]
-        tenths = range(5, self._dice.randrange(30, 65))
-        for tenth in tenths:  # Other faults heal links.
-            world.at(world.now + tenth * SECOND // 10, partial(world.network.cut, links))
-            world.at(world.now + tenths.stop * SECOND // 10, partial(world.network.heal, links))
+        world.at(world.now + SECOND // 2, partial(world.network.cut, links))
+        world.at(world.now + self._dice.randrange(3 * SECOND, 6 * SECOND), partial(world.network.heal, links))
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_dropped_node_that_returns_breaks_no_rule_of_buckets(seed):
-    World(seed, workload=lambda *given: ClientsOfAbsentNodes(*given), nodes=3, data_nodes=1).run()
+    faults = Random(seed).sample([Losses, Duplicates, Delays, Breaks, Crashes], 1)
+    World(seed, workload=partial(ClientsOfAbsentNodes), nodes=3, data_nodes=1, faults=faults).run()

@@ -637,6 +637,7 @@ class SetNodeState(Command, frozen=True, tag=92):
 
     id: Unsigned
     state: NodeState
+    active: Unsigned = 0  # The change is refused if fewer nodes are active, as after a concurrent drain.
 
 
 class CreatePlacedKeyspace(Command, frozen=True, tag=100):

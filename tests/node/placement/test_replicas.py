@@ -326,3 +326,14 @@ def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
     cluster.until(lambda: cluster.holders() == {3})
     assert findings(cluster) == ["a move to 2 has made no progress, and is tried again later"]
     assert cluster.get(3, b"k") == b"1"
+
+
+def test_a_replica_that_fills_a_node_unexpectedly_does_not_move_back():
+    cluster = Five()
+    cluster.do(c.CreatePlacedKeyspace("orders", (), 1, ((1,), (2,), (2,), (3,), (4,), (5,))))
+    small = cluster.nodes[1]
+    small.keyspaces.placer.reports.space = lambda: (10**6, 0) if len(small.host.groups) > 1 else (0, 10**6)
+    cluster.until(lambda: 1 not in cluster.placement.nodes)
+    settled = cluster.planner.default.query(c.ListPlacements())
+    cluster.wait(6)
+    assert cluster.planner.default.query(c.ListPlacements()).groups == settled.groups

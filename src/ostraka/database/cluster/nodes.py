@@ -24,6 +24,7 @@ MAX_NODES: Final = 250
 
 NODE_ROWS: Final = b"zn", b"zo"
 
+FEWER_ACTIVE: Final = Failure(Code.UNAVAILABLE, "ostraka: another node has just left: try again; nothing was done")
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Node).decode
 
@@ -71,6 +72,8 @@ def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
         return _removed(node)
     if node.is_member and command.state is NodeState.REMOVED:
         return _refusal(f"node {node.id:x} is a member: remove it with `ostraka member remove`")
+    if sum([each.state is NodeState.ACTIVE for each in known(table.table)]) < command.active:
+        return FEWER_ACTIVE
     return _put(table, replace(node, state=command.state))
 
 

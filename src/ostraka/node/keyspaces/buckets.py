@@ -304,7 +304,9 @@ class Buckets:
         return placer.has_full_node(self._configured.ring.holders, can_move, alarmed)
 
     def _report(self) -> tuple[int, bool]:
-        return self.live_size(), self.driver is not None and self.driver.replica.handover.has_lost_data()
+        if self.driver is None:
+            return 0, False
+        return self.live_size(), self.driver.replica.handover.has_lost_data()
 
     # Opening and settings.
 

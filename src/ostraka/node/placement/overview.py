@@ -40,6 +40,7 @@ class NodeView(msgspec.Struct, frozen=True):
     is_learner: bool = False
     damaged: tuple[GroupId, ...] = ()
     bucket_size: int = 0
+    was_full: bool = False  # True if it was full a short time ago.
 
     @property
     def name(self) -> str:
@@ -57,6 +58,10 @@ class NodeView(msgspec.Struct, frozen=True):
     def free_share(self, added: int = 0) -> float:
         """The part of the node's capacity that is free after it has taken this many bytes."""
         return (self.room - added) / max(self.size + self.room, 1)
+
+    def has_room(self, added: int, free_share: float) -> bool:
+        """True if this share stays free. Sizes are estimates, so a node that was full takes only necessary data."""
+        return self.free_share(added) >= free_share and not (self.was_full and free_share >= ROOMY_SHARE)
 
 
 class GroupUsage(msgspec.Struct, frozen=True):

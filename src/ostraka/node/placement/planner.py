@@ -238,7 +238,7 @@ class _Plan:
         )
         if not is_used or self.is_small(wanted):
             return
-        roomy = [node for node in self._targets if self._nodes[node].free_share() >= ROOMY_SHARE]
+        roomy = [node for node in self._targets if self._nodes[node].has_room(0, ROOMY_SHARE)]
         for groups in range(len(keyspace.groups), len(roomy)):
             if not (nodes := self.new_group(keyspace.number, wanted, GROWTH_GROUPS, roomy)):
                 break
@@ -333,7 +333,7 @@ class _Plan:
         if self._has_stalled(placement, node):
             return "got no data in the last attempt"
         size = self._incoming[node] + self._overview.usage_of(placement.group).size
-        return "" if self._nodes[node].free_share(size) >= free_share else "has too little room"
+        return "" if self._nodes[node].has_room(size, free_share) else "has too little room"
 
     def _ranked(self, keyspace: int, others: Sequence[NodeId], among: Iterable[NodeId]) -> list[NodeId]:
         """The nodes on other machines, the best first.

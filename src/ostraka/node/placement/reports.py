@@ -10,18 +10,18 @@ from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND, Duration, GroupId,
 from ostraka.model.placement import REPAIR_AFTER, Placements, ReplicaState
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.placement.overview import NO_RING, UNKNOWN_ROOM, Contact, GroupUsage, NodeView, Overview
+from ostraka.node.placement.overview import FULL_SHARE, NO_RING, UNKNOWN_ROOM, Contact, GroupUsage, NodeView, Overview
 from ostraka.transport import wire
 
 MISSED_REPORTS: Final = 5
 MISSED_WITHOUT_LINK: Final = 2
 """The number of missed reports after which a node is silent: with a connection, and without one."""
 REPORTS_PER_MEASUREMENT: Final = 10
-"""The number of reports with the same sizes of groups. A measurement may read rows."""
+"""The number of reports with the same sizes of files, unless a group is flushed. A measurement may read rows."""
 STALLED_REPORTS = 60
 """The number of reports without progress after which a move is given up."""
 AVOIDED_REPORTS = 300
-"""The number of reports for which that group then avoids the target of the move."""
+"""The number of reports for which that group then avoids the target, and balancing a node that was full."""
 
 _UNKNOWN: Final = wire.Usage(DEFAULT_GROUP, 0, UNKNOWN_ROOM, {})
 
@@ -43,6 +43,8 @@ class Reports:
         self._applied: dict[GroupId, Index] = {}  # Of the groups that this node led at its last report.
         self._progress: dict[tuple[GroupId, NodeId, int, int | None], Instant] = {}  # See `_find_stalled`.
         self._stalled: dict[tuple[GroupId, NodeId], Instant] = {}  # With the time until which each is avoided.
+        self._full_until: Final[dict[NodeId, Instant]] = {}
+        self._sizes: Final[dict[tuple[GroupId, Index], int]] = {}  # Of the groups' files, by the flushed index.
         self._sent = 0
         self._sent_at: Instant = 0
         self._cut_off_at: Instant = host.clock.now()  # The waiting time for a repair begins no earlier.
@@ -54,10 +56,13 @@ class Reports:
         groups = [each for each in host.groups.values() if each.role == "leader" and each is not self._catalog]
         led = {}
         self._sent += 1
+        if not self._sent % REPORTS_PER_MEASUREMENT:
+            self._sizes.clear()
         for group in groups:
             entries = group.applied - self._applied.get(group.id, group.applied)
-            is_known = group.id in self._applied and group.id in self._usage and self._sent % REPORTS_PER_MEASUREMENT
-            size = self._usage[group.id].size if is_known else self.counted_size(group.live_size())
+            if (group.id, group.flushed) not in self._sizes:
+                self._sizes[group.id, group.flushed] = self.counted_size(group.live_size())
+            size = self._sizes[group.id, group.flushed] + group.unflushed_bytes
             led[group.id] = size, entries * SECOND // max(now - self._sent_at, self._interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
         progress = {
@@ -116,9 +121,8 @@ class Reports:
         else:
             contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT
         is_learner = node.id in self._catalog.meta.members.learners
-        return NodeView(
-            node, contact, now - heard, usage.size, usage.room, is_learner, usage.damaged, usage.bucket_size
-        )
+        details = usage.damaged, usage.bucket_size, now < self._full_until.get(node.id, now)
+        return NodeView(node, contact, now - heard, usage.size, usage.room, is_learner, *details)
 
     def _received(self, node: NodeId, usage: wire.Usage) -> None:
         before = self._last.get(node, (0, _UNKNOWN))[1]
@@ -126,4 +130,6 @@ class Reports:
             if self._usage[group].leader == node:
                 self._usage[group] = GroupUsage(size=self._usage[group].size)
         self._usage.update({group: GroupUsage(node, *each) for group, each in usage.led.items()})
+        if usage.room < FULL_SHARE * (usage.size + usage.room):
+            self._full_until[node] = self._host.clock.now() + AVOIDED_REPORTS * self._interval
         self._last[node] = self._host.clock.now(), usage

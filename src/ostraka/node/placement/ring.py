@@ -87,7 +87,7 @@ def _overfilled(overview: Overview, members: Sequence[RingMember], free_share: f
     now, then = (_partitions(each, _replicas(overview)) for each in (overview.ring.members, members))
     size = sum(nodes[node].bucket_size for node in now if node in nodes) // now.total()
     gains = (then - now).items()
-    return {node for node, count in gains if node in nodes and nodes[node].free_share(count * size) < free_share}
+    return {node for node, count in gains if node in nodes and not nodes[node].has_room(count * size, free_share)}
 
 
 def _partitions(members: Sequence[RingMember], replicas: int) -> Counter[NodeId]:

@@ -95,7 +95,10 @@ class NodesService:
             reason := _drain_objection(overview, node) or _ring_objection(overview, node)
         ):
             return refusal(reason)
-        done = yield Propose(SetNodeState(node.id, state))
+        active = sum(not view.is_draining for view in overview.nodes.values())
+        done = yield Propose(SetNodeState(node.id, state, active))
+        if done == nodes.FEWER_ACTIVE:
+            return (yield from self._set_state(node, state))
         if isinstance(done, Failure):
             return done
         response = etcd.NodeChangeResponse(id=node.id, removed=state is NodeState.REMOVED)

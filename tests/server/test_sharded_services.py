@@ -126,6 +126,27 @@ def test_a_request_of_a_session_is_executed_once(world):
     assert world.sharded(PUT, etcd.PutRequest(key=b"z"), **{"ostraka-client": "x"})[0] == Status.INVALID_ARGUMENT
 
 
+@pytest.mark.parametrize("keeps_other_keys", [False, True])
+def test_a_retry_after_a_lost_permission_gets_the_first_result(world, users, keeps_other_keys):
+    def put(number):
+        return world.sharded(PUT, etcd.PutRequest(key=b"z"), token=ann, **session | {"ostraka-request": str(number)})
+
+    def commit(number):
+        return ask(world, COMMIT, ann, request=bytes([number]) * 16, writes=[{"key": b"z"}])
+
+    root, ann = users
+    for name in (b"a", b"z") if keeps_other_keys else (b"z",):
+        grant_orders(world, name, b"", root)
+    session = SESSION | {"ostraka-client": str(ask(world, REGISTER, ann).client)}
+    first = put(1), commit(1)
+    ask(world, REVOKE, root, role="ab", key=b"z")
+    assert (put(1), commit(1)) == first and put(2) == commit(2) == DENIED
+    unknown = world.sharded(PUT, etcd.PutRequest(key=b"z"), token=ann, **SESSION)
+    assert "may have been executed" in unknown[1] if keeps_other_keys else unknown == DENIED
+    grant_orders(world, b"z", b"", root)
+    assert put(2) == DENIED and ask(world, RANGE, ann, key=b"z").kvs[0].version == 2
+
+
 def test_older_members_get_no_command_that_they_do_not_know(world):
     world.open["orders"] = OpenKeyspace(world.local.host, KEYSPACE, world.local.groups, SECOND, lambda: VERSION_11)
     refusals = [

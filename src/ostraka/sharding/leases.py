@@ -10,7 +10,7 @@ Evidence: tests/sharding/test_leases.py. Reasons: docs/decisions/0032-the-ledger
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from ostraka.database import results
 from ostraka.database.commands import (
@@ -25,11 +25,13 @@ from ostraka.database.commands import (
     Operation,
     Put,
     Reply,
+    Response,
 )
 from ostraka.database.error_messages import RESULTS_TOO_LARGE
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
 from ostraka.sharding.commands import (
+    Answered,
     DueLeases,
     EntryTime,
     ExpireLeases,
@@ -40,6 +42,7 @@ from ostraka.sharding.commands import (
     ReadDueLeases,
     ReadLeaseKeys,
     ReadLeases,
+    SessionRequest,
     Snapshot,
     Terms,
     Timestamp,
@@ -137,12 +140,20 @@ class Leases:
             yield ReadIndex(group)
         return found
 
-    def _commit(self, terms: Terms) -> Work[Outcome | Failure]:
-        """Commit a transaction without keys. As a transaction, it has no second effect if its command is repeated."""
+    def refuse_in_session(self, request: SessionRequest, refusal: Failure) -> Work[Response | Failure]:
+        """Make a refusal the result of a session's request, unless an earlier attempt has one. Returns the result."""
+        done = yield from self._commit(Terms(session=request, result=refusal))
+        return done.result if isinstance(done, Answered) else done if isinstance(done, Failure) else refusal
+
+    def _commit(self, terms: Terms) -> Work[Any]:
+        """Commit a transaction without keys. As a transaction, it has no second effect if its command is repeated.
+
+        Returns its `Outcome`, or the refusal of its terms.
+        """
         while True:
             snapshot = yield from fresh_snapshot(self._ledger)
             reply = yield from self._attempt(snapshot, snapshot.timestamp, (), terms)
-            if isinstance(reply, Failure) or (isinstance(reply, Outcome) and reply.timestamp):
+            if isinstance(reply, Failure | Answered) or (isinstance(reply, Outcome) and reply.timestamp):
                 return reply
 
     # ---- The end of leases -------------------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.database.commands import (
+    DeleteRange,
     Put,
     Txn,
 )
@@ -19,7 +20,7 @@ from ostraka.server.kv.cold_reads import after_loading
 from ostraka.server.kv.default import DefaultKV
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, parse_read
 from ostraka.server.kv.levels import read_served_by
-from ostraka.server.kv.sharded import ShardedKV
+from ostraka.server.kv.sharded import ShardedKV, recall_write
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
@@ -57,11 +58,11 @@ class KV:
         self._sharded: Final = ShardedKV(member)
 
     def register(self, methods: Methods) -> None:
-        methods.unary(f"{_SERVICE}/Put", self.put, parse=_parse_put)
+        methods.unary(f"{_SERVICE}/Put", self.put, parse=_parse_put, recall=partial(recall_write, Put))
         methods.unary(f"{_SERVICE}/Range", self.range, _range_served_by, parse_read)
         methods.unary(f"{_SERVICE}/RangeStream", self.range_stream, lambda rpc, _: read_served_by(rpc), parse_read)
-        methods.unary(f"{_SERVICE}/DeleteRange", self.delete_range)
-        methods.unary(f"{_SERVICE}/Txn", self.txn, _txn_served_by, self._parse_txn)
+        methods.unary(f"{_SERVICE}/DeleteRange", self.delete_range, recall=partial(recall_write, DeleteRange))
+        methods.unary(f"{_SERVICE}/Txn", self.txn, _txn_served_by, self._parse_txn, partial(recall_write, Txn))
         methods.unary(f"{_SERVICE}/Compact", self.compact)
 
     def _keyspace(self, rpc: Rpc) -> KeyspaceKV:

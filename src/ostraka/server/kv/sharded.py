@@ -20,6 +20,7 @@ from ostraka.database.commands import (
     Txn,
     TxnDone,
 )
+from ostraka.database.error_messages import PERMISSION_DENIED, SESSION_UNKNOWN
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
@@ -33,7 +34,7 @@ from ostraka.server.kv.sharded_pages import stream_pages
 from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
-from ostraka.server.rpc.steps import Coordinate, ReadIndex, Result, Steps
+from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
 from ostraka.sharding.commands import FoundKeys, ReadKeys, SessionRequest, Snapshot
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
 from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since
@@ -201,15 +202,45 @@ def _execute(rpc: Rpc, command: Command, version: int) -> Work[Any]:
 
 
 def _write_in_session(rpc: Rpc, command: Command) -> Steps[Result]:
-    done = yield from reply_of(rpc, command, partial(_execute_in_session, rpc, command))
+    done = yield from reply_of(
+        rpc, command, lambda version: work_of(rpc, caller_of(rpc), command, version, _session_request(rpc))
+    )
+    if done == PERMISSION_DENIED:
+        done = yield from _deny_in_session(rpc)
+    return _stored_response(rpc, type(command), done)
+
+
+def recall_write(kind: type, rpc: Rpc, message: bytes) -> Steps[Result]:
+    """The `router.Recall` for a kind of command."""
+    try:
+        session_named_by(rpc)
+    except CallRefused:
+        return None
+    rpc.writes = True
+    done = yield from _deny_in_session(rpc)
+    return None if done == SESSION_UNKNOWN else _stored_response(rpc, kind, done)
+
+
+def _deny_in_session(rpc: Rpc) -> Steps[Any]:
+    """Deny all attempts of a request, unless one was executed before its user lost the permission."""
+    coordinator = rpc.sharded.coordinator
+
+    def begin(version: int) -> Work[Any]:
+        refusing = coordinator.leases.refuse_in_session(_session_request(rpc), PERMISSION_DENIED)
+        return permitted(coordinator.ledger, version, refusing)
+
+    return (yield from reply_of(rpc, Txn((), ()), begin)) if coordinator.is_upgraded() else PERMISSION_DENIED
+
+
+def _session_request(rpc: Rpc) -> SessionRequest:
+    caller = caller_of(rpc)
+    return SessionRequest(*session_named_by(rpc), caller.user if caller else "")
+
+
+def _stored_response(rpc: Rpc, kind: type, done: Any) -> Result:
     if isinstance(done, Failure):
         return done
-    return response_of(packer_of(rpc), done) if type(done) is _RESULTS[type(command)] else NUMBER_USED
-
-
-def _execute_in_session(rpc: Rpc, command: Command, version: int) -> Work[Any]:
-    caller = caller_of(rpc)
-    return work_of(rpc, caller, command, version, SessionRequest(*session_named_by(rpc), caller.user if caller else ""))
+    return response_of(packer_of(rpc), done) if type(done) is _RESULTS[kind] else NUMBER_USED
 
 
 def reply_of(rpc: Rpc, needs: Command, begin: Callable[[int], Work[Any]]) -> Steps[Any]:

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final, cast
 
+from google.protobuf.message import DecodeError
+
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
 from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, ReserveKeys, Txn
@@ -79,9 +81,8 @@ class Transactions:
         member.on_stop.append(self._stop)
 
     def register(self, methods: Methods) -> None:
-        methods.unary(
-            "/ostraka.v1.Transactions/Commit", self.commit, parse=bytes
-        )  # The parser depends on the keyspace.
+        # The parser depends on the keyspace.
+        methods.unary("/ostraka.v1.Transactions/Commit", self.commit, parse=bytes, recall=_recall_commit)
         methods.unary("/ostraka.v1.Transactions/Reserve", self.reserve)
         methods.stream("/ostraka.v1.Transactions/Run", partial(self.run, methods), ServedBy.ALL)
 
@@ -190,6 +191,18 @@ def _commit_sharded(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
     # An earlier call may have executed the commit before its user lost the permission.
     earlier = yield Coordinate(_earlier_commit(coordinator, ask, version))
     return result if earlier is None else _response(packer_of(rpc), earlier)
+
+
+def _recall_commit(rpc: Rpc, message: bytes) -> Steps[Result]:
+    try:
+        request = etcd.CommitRequest.FromString(message).request
+    except DecodeError:
+        return None
+    rpc.writes = True
+    found = yield Coordinate(
+        refuse_request(rpc.sharded.coordinator.ledger, rpc.member.access.state.version, request, 0)
+    )
+    return packer_of(rpc).header(found.timestamp) if isinstance(found, ExecutedBefore) else None
 
 
 def _commit_work(rpc: Rpc, ask: CommitFields, version: int) -> Work[Committed | Failure]:

@@ -44,6 +44,12 @@ from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamH
 Handler = Callable[[Rpc, Any], Any]
 """Serves a unary call with its parsed request. Returns a `Result` or `Steps[Result]`, or raises CallRefused."""
 
+Recall = Callable[[Rpc, bytes], Steps[Result]]
+"""Finds the result of an earlier attempt of a call, whose user has no permission for its sharded keyspace any more.
+
+It returns None if there was none, so that strangers don't learn of the keyspace.
+"""
+
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
 
@@ -68,12 +74,13 @@ class Methods:
         handler: Handler,
         served_by: ServedBy | Callable[[Rpc, Any], ServedBy] = ServedBy.VOTERS,
         parse: Callable[[bytes], Any] | None = None,
+        recall: Recall | None = None,
     ) -> None:
         """Register a method with one request. `served_by` may depend on the call and its parsed request.
 
         `parse` replaces protobuf's parser. It raises DecodeError or CallRefused.
         """
-        self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse)
+        self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse, recall)
         self.router.unary(path, self.pipelines[path].serve)
 
     def stream(self, path: str, handler: Callable[[Rpc], Receiver], served_by: ServedBy = ServedBy.VOTERS) -> None:
@@ -91,11 +98,13 @@ class Pipeline:
         handler: Callable[..., Any],
         served_by: ServedBy | Callable[[Rpc, Any], ServedBy],
         parse: Callable[[bytes], Any] | None,
+        recall: Recall | None = None,
     ) -> None:
         self._member: Final = member
         self._tally: Final = member.tally(path)
         self._guard: Final = Guard(member.access, path)
         self._handler: Final = handler
+        self._recall: Final = recall
         self._served_by: Final = served_by
         self._parse: Final = parse or METHODS[path].request.FromString
         self._is_sharded: Final = path in SHARDED_METHODS
@@ -145,11 +154,19 @@ class Pipeline:
                 pauses += 1
                 yield Pause(OPENING_CHECK_INTERVAL)
             elif is_current or refusal == self._not_sharded:
-                return refusal
+                is_denied = refusal[0] == Status.PERMISSION_DENIED
+                return ((yield from self._earlier_result(rpc, message)) if is_denied else None) or refusal
             else:
                 yield ReadIndex()
                 is_current = True
         return CANCELLED
+
+    def _earlier_result(self, rpc: Rpc, message: bytes) -> Steps[Result]:
+        name, keyspaces = keyspace_named_by(rpc.call), self._member.keyspaces
+        rpc.keyspace = None if name is None or keyspaces is None else keyspaces.get(name)
+        if self._recall is None or rpc.keyspace is None:
+            return None
+        return (yield from self._recall(rpc, message))
 
     def _handle(self, rpc: Rpc, message: bytes) -> None:
         try:

@@ -6,6 +6,7 @@ transactions that began before a safe point. After that, the ledger forgets the 
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Final
 
 from ostraka.database.commands import CompactDone, Failure
@@ -13,6 +14,7 @@ from ostraka.database.mvcc import revision_error
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
+    CloseHistory,
     CompactHistory,
     Floor,
     Floored,
@@ -33,6 +35,9 @@ from ostraka.sharding.steps import Ask, Together, Work, all_of, ask
 SWEEPS_PER_ROUND: Final = 20
 """Maximum number of commands in one round that remove compacted versions of a group. Each write removes some, too."""
 
+RETAINING_ROUNDS: Final = 5
+"""Number of rounds for which compacted changes stay, since nodes without replicas may not have read them yet."""
+
 
 class Cleanup:
     """The clean-up of one keyspace. Any node can run it at any time; one at a time is enough."""
@@ -41,12 +46,13 @@ class Cleanup:
         self._ledger: Final = ledger
         self._swept: Timestamp = 0  # The clock after the last sweep. A higher one shows new transactions.
         self._newest: Timestamp = 0  # No transaction has committed after this timestamp.
+        self._compacted: Final[dict[GroupId, deque[Timestamp]]] = {}  # The limit of each group in the last rounds.
 
     def run(self) -> Work[None]:
         """Run one round. An idle keyspace writes nothing, once all of its transactions are forgotten."""
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         yield Together(tuple([self._release_old_locks(group) for group in snapshot.needed]))
-        yield Together(tuple([_remove_compacted(group) for group in snapshot.needed]))
+        yield Together(tuple([self._remove_compacted(group) for group in snapshot.needed]))
         snapshot = yield Ask(self._ledger, READ_CLOCK)
         if snapshot.timestamp != self._swept:
             self._newest = snapshot.timestamp
@@ -69,17 +75,23 @@ class Cleanup:
             return
         yield from propose(self._ledger, Floored(group, floor))
 
-
-def _remove_compacted(group: GroupId) -> Work[None]:
-    """Remove compacted versions, also without writes: on a full disk, this must make room for writes."""
-    for _ in range(SWEEPS_PER_ROUND):
+    def _remove_compacted(self, group: GroupId) -> Work[None]:
+        """Remove compacted versions, also without writes: on a full disk, this must make room for writes."""
         held: HeldRanges = yield Ask(group, ListHeldRanges())
-        if not held.is_sweeping:
-            break
-        yield from propose(group, CompactHistory(held.compacted))
+        recent = self._compacted.setdefault(group, deque([0] * RETAINING_ROUNDS))
+        recent.append(held.compacted)
+        due = recent.popleft()
+        if due > held.compacted - held.retained:
+            yield from propose(group, CompactHistory(due))
+            held = yield Ask(group, ListHeldRanges())
+        for _ in range(SWEEPS_PER_ROUND):
+            if not held.is_sweeping:
+                break
+            yield from propose(group, CompactHistory(held.compacted - held.retained))
+            held = yield Ask(group, ListHeldRanges())
 
 
-def compact(ledger: GroupId, revision: int) -> Work[CompactDone | Failure]:
+def compact(ledger: GroupId, revision: int, is_upgraded: bool) -> Work[CompactDone | Failure]:
     """Compact the history below a revision in all groups: see `Coordinator.compact`."""
     snapshot = yield from fresh_snapshot(ledger)
     owners = sorted({owned.owners[-1][1] for owned in snapshot.ranges})  # A new group may never have been compacted.
@@ -87,17 +99,18 @@ def compact(ledger: GroupId, revision: int) -> Work[CompactDone | Failure]:
     compacted = min([each.compacted for each in held])  # An earlier call may have reached only some of them.
     if refused := revision_error(revision, snapshot.timestamp, compacted + 1):
         return refused
+    command = CloseHistory(revision) if is_upgraded else CompactHistory(revision)
     try:
-        yield from all_of([_compact_group(ledger, group, revision) for group in snapshot.needed])
+        yield from all_of([_compact_group(ledger, group, command) for group in snapshot.needed])
     except NotExecuted as error:
         raise OutcomeUnknown("the history may be compacted in only some groups: repeat the compaction") from error
     return CompactDone(snapshot.timestamp)
 
 
-def _compact_group(ledger: GroupId, group: GroupId, revision: Timestamp) -> Work[None]:
+def _compact_group(ledger: GroupId, group: GroupId, command: CompactHistory) -> Work[None]:
     """Compact the history of one group.
 
     Transactions that began before the revision must end first, because they may still write into this history.
     """
-    while isinstance(reply := (yield from propose(group, CompactHistory(revision))), StillPrepared):
+    while isinstance(reply := (yield from propose(group, command)), StillPrepared):
         yield from recover_old(ledger, group, reply.holders)

@@ -407,6 +407,10 @@ class CompactHistory(Command, frozen=True, tag=24):
     timestamp: Timestamp
 
 
+class CloseHistory(CompactHistory, frozen=True, tag=40):
+    """A `CompactHistory` that leaves the removal to a later one: see `ReadChanges.is_live`. Since version 12."""
+
+
 class BeginCopy(Command, frozen=True, tag=29):
     """Stop the removal of versions, since a range of this group is about to be copied. Reply: `Done` or `NotMine`."""
 
@@ -752,6 +756,7 @@ class ReadChanges(msgspec.Struct, frozen=True, gc=False):
     last: Timestamp
     with_previous: bool
     max_bytes: int
+    is_live: bool = False  # They are for up-to-date watches, which also get compacted changes that are retained.
 
 
 class ChangePage(Reply, frozen=True, tag=78):
@@ -818,6 +823,7 @@ class HeldRanges(msgspec.Struct, frozen=True, gc=False):
     compacted: Timestamp
     is_sweeping: bool = False  # True while compacted versions are being removed.
     newest: Timestamp = 0  # The group has written no later version, counting removed ones.
+    retained: int = 0  # As in `rows.ShardState`.
 
 
 class ListPrepared(msgspec.Struct, frozen=True, gc=False):
@@ -839,7 +845,7 @@ _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
 _LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve | ReserveKeys
-_DataCommand = _LockCommand | Resolve | Floor | CompactHistory | BeginCopy | Freeze | Load | Adopt | Drop
+_DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
 _LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
 _LockReply = Prepared | BatchPrepared | Executed | Reserved

@@ -501,7 +501,7 @@ class Coordinator:
 
         Transactions that began below it have to be run again.
         """
-        return compact(self.ledger, revision)
+        return compact(self.ledger, revision, self.is_upgraded())
 
     def tidy(self) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.

@@ -200,7 +200,9 @@ def _missing_commands(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> lis
         if part.holding == Holding.ARRIVING and part.epoch < owned.epoch:
             for limits in held.values():
                 if any(_is_source(each, part) for _, each in _parts(owned, limits)):
-                    adopt = Adopt(KeyRange(part.start, part.end), part.epoch, limits.floor, limits.compacted)
+                    # If the target has had the same compaction, both retain its changes for watches.
+                    retained = limits.retained if held[owners[-1]].compacted >= limits.compacted else 0
+                    adopt = Adopt(KeyRange(part.start, part.end), part.epoch, limits.floor, limits.compacted - retained)
                     commands.append((owners[-1], adopt))
         elif part.holding in (Holding.FROZEN, Holding.COPIED) and not owned.moving_to:
             commands.append((owners[-1], Freeze(keys, owned.epoch, undo=True)))

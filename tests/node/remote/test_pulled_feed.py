@@ -158,12 +158,20 @@ def test_events_wait_for_the_newest_permissions(cluster):
     assert len(events) == 1
 
 
-def test_a_watch_that_a_compaction_has_overtaken_is_told_so(cluster):
-    events = Watches(cluster).watch(b"k")
+@pytest.mark.parametrize(("moves", "seconds"), [(False, 0), (True, 3), (False, 7)])
+def test_a_compaction_ends_only_the_watches_of_a_node_that_is_seconds_behind(cluster, moves, seconds):
+    watches, coordinator = Watches(cluster), cluster.at(1).coordinator
+    events = watches.watch(b"k")
     cluster.pause(20)
     cluster.hold = lambda sender, to, frame: to == 5
-    *_, last = [cluster.put(1, b"k", value).revision for value in (b"1", b"2")]
-    cluster.run(1, cluster.at(1).coordinator.compact(last))
+    first, last = [cluster.put(1, b"k", value).revision for value in (b"1", b"2")]
+    cluster.run(1, coordinator.compact(last))
+    if moves:
+        cluster.run(1, coordinator.change_ranges(BeginMove(b"h", 1, RIGHT)))
+    cluster.wait(seconds)
     cluster.release()
+    cluster.wait(1)
+    late = watches.watch(b"k", start=first)
     cluster.pause(100)
-    assert events == [f"compacted at {last}"]
+    assert late == [f"compacted at {last}"]
+    assert events == (late if seconds == 7 else [(first, b"k", b"0", b"1"), (last, b"k", b"1", b"2")])

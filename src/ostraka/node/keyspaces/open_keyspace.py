@@ -158,7 +158,9 @@ class OpenKeyspace:
     def compaction(self) -> tuple[Timestamp, bool]:
         """The revision to which the local replicas are compacted, and whether compacted versions are still there."""
         held = [group.query(ListHeldRanges()) for group in self.groups.values()]
-        return min([each.compacted for each in held], default=0), any(each.is_sweeping for each in held)
+        return min([each.compacted for each in held], default=0), any(
+            each.is_sweeping or each.retained > 0 for each in held
+        )
 
     def _count_changes(self, group: Group, entry: Entry, outcome: Outcome) -> None:
         if group.role == "leader":

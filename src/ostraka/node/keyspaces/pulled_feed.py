@@ -152,7 +152,7 @@ class PulledFeed:
         page = yield from self._read(snapshot, interest, self.revision + 1, snapshot.timestamp)
         if page is None or self._is_closed or not self._is_covered(interest):
             return
-        if page.upto == self.revision:  # A compaction was faster.
+        if page.upto == self.revision:  # The changes are compacted, and not retained any more.
             self._skip_to(snapshot)
             return
         self.revision = page.upto
@@ -180,9 +180,12 @@ class PulledFeed:
         if snapshot.ranges != self._ranges:
             self._ranges = snapshot.ranges
             self._quiet.clear()
-        groups = [each for each in sorted(ranges) if first <= self.revision or not self._is_idle(each, snapshot, first)]
+        is_live = first > self.revision
+        groups = [each for each in sorted(ranges) if not (is_live and self._is_idle(each, snapshot, first))]
         with_previous = any(needs_previous for _, needs_previous in interest)
-        queries = {each: ReadChanges(tuple(ranges[each]), first, last, with_previous, PAGE_BYTES) for each in groups}
+        queries = {
+            each: ReadChanges(tuple(ranges[each]), first, last, with_previous, PAGE_BYTES, is_live) for each in groups
+        }
         found = yield from all_of([self._read_group(snapshot, *each) for each in queries.items()])
         pages = [each for each in found if isinstance(each, ChangePage)]
         return _merge(pages, last) if len(pages) == len(found) else None

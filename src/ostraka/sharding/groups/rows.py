@@ -33,6 +33,18 @@ class ShardState(msgspec.Struct, array_like=True):
     floor: Timestamp = 0  # Transactions that began earlier are refused.
     compacted: Timestamp = 0  # Reads at older timestamps are refused.
     sweep_from: bytes | None = None  # The change id at which the removal of compacted versions continues.
+    retained: int = 0  # The number of the last compacted revisions of which nothing is removed yet.
+
+    @property
+    def removable(self) -> Timestamp:
+        """The timestamp from which the history is complete."""
+        return self.compacted - self.retained
+
+    def compact(self, compacted: Timestamp, removable: Timestamp) -> None:
+        """Raise both limits to at least these."""
+        removable = max(self.removable, removable)
+        self.compacted = max(self.compacted, compacted)
+        self.retained = self.compacted - removable
 
 
 class PreparedTxn(msgspec.Struct, frozen=True, array_like=True, gc=False):

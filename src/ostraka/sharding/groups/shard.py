@@ -53,6 +53,7 @@ from ostraka.sharding.commands import (
     Busy,
     Changed,
     ChangePage,
+    CloseHistory,
     CompactHistory,
     Done,
     Drop,
@@ -158,6 +159,7 @@ class Shard(GroupMachine):
             Resolve: self._resolve,
             Floor: self._raise_floor,
             CompactHistory: self._compact,
+            CloseHistory: self._compact,
             BeginCopy: self._begin_copy,
             Freeze: self._freeze,
             Load: self._load_versions,
@@ -208,7 +210,9 @@ class Shard(GroupMachine):
             case ListHeldRanges():
                 is_sweeping = state.sweep_from is not None and not self._holdings.are_copied
                 newest = max(self._newest, state.floor)  # Only versions below the floor are ever removed.
-                return HeldRanges(self._holdings.all(), state.floor, state.compacted, is_sweeping, newest)
+                return HeldRanges(
+                    self._holdings.all(), state.floor, state.compacted, is_sweeping, newest, state.retained
+                )
             case Prepare():
                 return self._prepare_refusal(query)
             case Execute():
@@ -249,7 +253,7 @@ class Shard(GroupMachine):
 
     def _change_page(self, query: ReadChanges) -> ChangePage:
         state = self._state
-        changes, upto = read_changes(self._table, query, state.compacted)
+        changes, upto = read_changes(self._table, query, state.removable if query.is_live else state.compacted)
         return ChangePage(changes, upto, state.compacted, max(self._newest, state.floor), bool(self._locks.holders()))
 
     def _read_at(self, query: Range, timestamp: Timestamp) -> FoundAt | NotMine | Failure:
@@ -543,10 +547,12 @@ class Shard(GroupMachine):
         """
         state = self._state
         done = self._raise_floor(Floor(command.timestamp))
-        if type(done) is Done and command.timestamp > state.compacted:
-            start = compaction.sweep_start(state.compacted)
+        if type(done) is Done and isinstance(command, CloseHistory):
+            state.compact(command.timestamp, 0)
+        elif type(done) is Done and command.timestamp > state.removable:
+            start = compaction.sweep_start(state.removable)
             state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
-            state.compacted = command.timestamp
+            state.compact(command.timestamp, command.timestamp)
         self._sweep(SWEEP_CHANGES_PER_COMMAND)
         return done
 
@@ -558,7 +564,7 @@ class Shard(GroupMachine):
         state = self._state
         if state.sweep_from is not None and not self._holdings.are_copied:
             tracked = TrackedTable(self._table)
-            state.sweep_from = compaction.sweep(tracked, state.sweep_from, state.compacted, max_changes)
+            state.sweep_from = compaction.sweep(tracked, state.sweep_from, state.removable, max_changes)
 
     # ---- Moves of ranges ---------------------------------------------------------------------------------------------
 
@@ -593,7 +599,7 @@ class Shard(GroupMachine):
         self._holdings.hold(command, Holding.OWNED)
         state = self._state
         state.floor = max(state.floor, command.floor)
-        state.compacted = max(state.compacted, command.compacted)
+        state.compact(command.compacted, command.compacted)
         state.sweep_from = compaction.sweep_start(0)  # The new versions are anywhere in the history.
         return Done()
 

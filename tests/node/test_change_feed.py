@@ -108,6 +108,14 @@ def test_changes_come_in_order_once_and_whole(seed, monkeypatch):
         now[key] = new
 
 
+def test_the_changes_of_a_transaction_have_the_order_of_its_operations():
+    local, keys = LocalKeyspace(), [b"z", b"a", b"y"]
+    feed = Feed(local.clock, local.groups)
+    local.run(local.coordinator.execute(Txn((), tuple(map(Put, keys)))))
+    local.advance(SECOND)
+    assert [each[1] for each in feed.events] == [each.key for each in feed.feed.read_history(1, 1, 1).changes] == keys
+
+
 class Replica:
     """Another member's replica of a group. It applies the group's log when the test says so."""
 

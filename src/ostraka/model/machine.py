@@ -48,6 +48,7 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     key: bytes
     old: Any
     new: Any
+    sub: int = 0  # In a sharded keyspace: its place among the changes of its revision, in all groups.
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):

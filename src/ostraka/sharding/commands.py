@@ -762,7 +762,7 @@ class ReadChanges(msgspec.Struct, frozen=True, gc=False):
 class ChangePage(Reply, frozen=True, tag=78):
     """The answer to `ReadChanges`. It is empty if the first revision is compacted."""
 
-    changes: list[tuple[KeyValue, KeyValue | None]]  # Each version with the previous one. Version 0: a deletion.
+    changes: list[tuple[KeyValue, KeyValue | None, Sub]]  # Each version with the previous one. Version 0: a deletion.
     upto: Timestamp  # The changes are complete up to this revision.
     compacted: Timestamp
     newest: Timestamp  # As in `HeldRanges`.

@@ -91,14 +91,13 @@ def test_moves_neither_lose_nor_repeat_an_event(cluster, monkeypatch, page_bytes
         }
         writes = tuple(c.DeleteRange(key) if value is None else c.Put(key, value) for key, value in new.items())
         revision = cluster.run(4, coordinator.execute(c.Txn((), writes))).revision
-        expected += [(revision, key, values[key], new[key]) for key in sorted(new)]
+        expected += [(revision, key, values[key], new[key]) for key in new]
         values |= new
         cluster.pause(dice.choice([0, 0, 300]))
     cluster.wait(2)
     assert sum(len(each.owners) - 1 for each in cluster.at(1).ledger.last_snapshot().ranges) >= 2
     for start, events in found:
-        assert [each[0] for each in events] == sorted(each[0] for each in events)
-        assert sorted(events) == [each for each in expected if each[1] >= start]
+        assert events == [each for each in expected if each[1] >= start]
 
 
 def test_only_groups_with_watched_changes_are_asked_and_the_revision_still_advances(cluster):

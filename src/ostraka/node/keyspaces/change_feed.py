@@ -14,10 +14,8 @@ Evidence: tests/node/test_change_feed.py.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Final
 
 from ostraka.database.commands import HistoryPage, Keyspace, KeyValue, Range, ReadHistory
@@ -47,8 +45,7 @@ from ostraka.sharding.routing import owner_of
 MAX_WAITING_BYTES = 16 << 20
 """Maximum memory of the changes that wait for earlier ones. Above it, watches read them from the history."""
 
-_revision: Final = attrgetter("revision")
-_group: Final = itemgetter(0)
+_order: Final = attrgetter("revision", "sub")
 
 
 class ChangeFeed:
@@ -77,12 +74,11 @@ class ChangeFeed:
         self._restart: Final = restart
         self._permissions: Final = permissions
         self._snapshot: Snapshot | None = None  # The snapshot whose entries are not all applied yet.
-        # Later changes by revision, each with the id of its group.
-        self._waiting: Final[dict[Timestamp, list[tuple[GroupId, Change]]]] = {}
+        self._waiting: Final[dict[Timestamp, list[Change]]] = {}  # Later changes, by revision.
         self._waiting_bytes = 0
         self._unobserved: Timestamp = 0  # Changes up to this revision may be missing in `_waiting`.
         self._turn_is_due = False
-        self._observers: Final = {number: partial(self._applied, number) for number in keyspace.data}
+        self._observers: Final = dict.fromkeys(keyspace.data, self._applied)
         for number, observer in self._observers.items():
             groups[number].observers.append(observer)
             groups[number].on_installed.append(self._installed)
@@ -105,7 +101,9 @@ class ChangeFeed:
         if first < compacted:
             return HistoryPage([], first - 1, compacted)
         upto = min([self.revision, *[page.upto for page in pages]])
-        return HistoryPage(self._merge(pages, upto), upto, compacted)
+        # After a move, two groups have the same changes.
+        found = {_order(each): each for page in pages for each in page.changes if each.revision <= upto}
+        return HistoryPage(sorted(found.values(), key=_order), upto, compacted)
 
     def previous_value(self, key: bytes, revision: Timestamp) -> KeyValue | None:
         """The key before this revision; None if it did not exist, or if that revision is compacted."""
@@ -138,23 +136,11 @@ class ChangeFeed:
                     return False
         return True
 
-    @staticmethod
-    def _merge(pages: Sequence[HistoryPage], upto: Timestamp) -> list[Change]:
-        """The changes of all pages up to a revision. After a move, two groups have the same ones."""
-        found: dict[tuple[Timestamp, bytes, int], Change] = {}
-        for page in pages:
-            seen: Counter[tuple[Timestamp, bytes]] = Counter()  # A transaction can delete a key, and put it again.
-            for each in page.changes:
-                if each.revision <= upto:
-                    seen[each.revision, each.key] += 1
-                    found[each.revision, each.key, seen[each.revision, each.key]] = each
-        return sorted(found.values(), key=_revision)
-
-    def _applied(self, group: GroupId, entry: Entry, outcome: Outcome) -> None:
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
         is_incomplete = False
         for change in outcome.changes:
             is_incomplete |= change.old is UNREAD
-            self._waiting.setdefault(change.revision, []).append((group, change))
+            self._waiting.setdefault(change.revision, []).append(change)
             self._waiting_bytes += memory_size(change)
         if is_incomplete or self._waiting_bytes > MAX_WAITING_BYTES:
             self._forget_waiting()
@@ -187,8 +173,7 @@ class ChangeFeed:
         self.revision = complete
         ready: list[Change] = []
         for revision in sorted([revision for revision in self._waiting if revision <= complete]):
-            # This order is the same on all members, and in the history.
-            ready += [change for _, change in sorted(self._waiting.pop(revision), key=_group)]
+            ready += sorted(self._waiting.pop(revision), key=_order)
         self._waiting_bytes -= sum(map(memory_size, ready))
         if before < self._unobserved:
             self._restart(complete)

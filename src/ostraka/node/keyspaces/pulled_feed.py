@@ -215,12 +215,12 @@ def _merge(pages: Sequence[ChangePage], last: Timestamp) -> HistoryPage:
     """The changes up to the revision that all pages have reached."""
     upto = min([page.upto for page in pages], default=last)
     changes = [
-        Change(pair.mod_revision, pair.key, old, pair if pair.version else None)
+        Change(pair.mod_revision, pair.key, old, pair if pair.version else None, sub)
         for page in pages
-        for pair, old in page.changes
+        for pair, old, sub in page.changes
         if pair.mod_revision <= upto
     ]
-    changes.sort(key=lambda change: change.revision)
+    changes.sort(key=lambda change: (change.revision, change.sub))
     return HistoryPage(changes, upto, max([page.compacted for page in pages], default=0) or -1)
 
 

@@ -1,14 +1,15 @@
-"""Queries on the history of a data group, for nodes that don't apply its entries themselves."""
+"""Queries on the history of a data group."""
 
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections.abc import Iterator
 from typing import Final
 
 from ostraka.database import mvcc
-from ostraka.database.commands import KeyValue, Range, RangeDone
-from ostraka.model.machine import TableView
-from ostraka.sharding.commands import ReadChanges, Timestamp
+from ostraka.database.commands import HistoryPage, KeyValue, Range, RangeDone, ReadHistory
+from ostraka.model.machine import Change, TableView
+from ostraka.sharding.commands import UNDECIDED_REVISION, ReadChanges, Timestamp
 from ostraka.sharding.groups.locks import contains
 
 ROW_BYTES: Final = 256
@@ -17,17 +18,37 @@ MAX_PREVIOUS_BYTES: Final = 64 << 20
 """Size of a page above which further previous values are `UNREAD`. Only a single revision can be that large."""
 
 
+def _history(table: TableView, first: Timestamp) -> Iterator[tuple[KeyValue, int]]:
+    """All versions from this revision on, each with its `sub`."""
+    for name, row in table.scan(b"h" + mvcc.encode_change_id(first, 0), b"i"):
+        yield mvcc.decode_pair(row), int.from_bytes(name[-4:], "big")
+
+
+def read_history(table: TableView, query: ReadHistory, compacted: Timestamp) -> HistoryPage:
+    """Changes in the order of revisions. Unresolved transactions are missing."""
+    if query.first_revision < compacted:
+        return HistoryPage([], query.first_revision - 1, compacted)
+    changes: list[Change] = []
+    size = 0
+    for pair, sub in _history(table, query.first_revision):
+        if (len(changes) >= query.max_changes or size >= query.max_bytes) and pair.mod_revision != changes[-1].revision:
+            return HistoryPage(changes, changes[-1].revision, compacted)
+        size += len(pair.key) + len(pair.value)
+        changes.append(Change(pair.mod_revision, pair.key, None, pair if pair.version else None, sub))
+    return HistoryPage(changes, UNDECIDED_REVISION, compacted)
+
+
 def read_changes(
     table: TableView, query: ReadChanges, compacted: Timestamp
-) -> tuple[list[tuple[KeyValue, KeyValue | None]], Timestamp]:
+) -> tuple[list[tuple[KeyValue, KeyValue | None, int]], Timestamp]:
     """The fields `changes` and `upto` of a `ChangePage`."""
     if query.first < compacted:
         return [], query.first - 1
     starts = [keys.start for keys in query.ranges]
-    changes: list[tuple[KeyValue, KeyValue | None]] = []
+    changes: list[tuple[KeyValue, KeyValue | None, int]] = []
     latest: dict[bytes, KeyValue] = {}
     size = revision = 0
-    for pair in mvcc.history(table, query.first):
+    for pair, sub in _history(table, query.first):
         if pair.mod_revision > query.last:
             break
         if size >= query.max_bytes and pair.mod_revision != revision:
@@ -40,7 +61,7 @@ def read_changes(
                 is_full = size > MAX_PREVIOUS_BYTES
                 old = mvcc.UNREAD if is_full else latest.get(pair.key) or _previous(table, pair, compacted)
                 size += 0 if old is None else len(old.value)
-            changes.append((pair, old))
+            changes.append((pair, old, sub))
             latest[pair.key] = pair
     return changes, query.last
 

@@ -25,7 +25,6 @@ from ostraka.database.commands import (
     Code,
     DeleteRange,
     Failure,
-    HistoryPage,
     KeyValue,
     Put,
     PutDone,
@@ -97,7 +96,7 @@ from ostraka.sharding.commands import (
     Write,
     encode,
 )
-from ostraka.sharding.groups.changes import read_changes, sample_keys
+from ostraka.sharding.groups.changes import read_changes, read_history, sample_keys
 from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
 from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
 from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
@@ -228,7 +227,7 @@ class Shard(GroupMachine):
             case ListPrepared():
                 return self._locks.holders()
             case ReadHistory():
-                return self._history(query)
+                return read_history(self._table, query, state.compacted or -1)
             case _:
                 raise TypeError(f"not a query of a data group: {query!r}")
 
@@ -304,15 +303,6 @@ class Shard(GroupMachine):
             pair = msgspec.structs.replace(pair, value=b"")
         writer = self._locks.writer(key)
         return FoundAt((pair,), 1, () if writer is None else (writer,))
-
-    def _history(self, query: ReadHistory) -> HistoryPage:
-        """Changes in the order of revisions. Those of transactions that are not resolved yet are missing."""
-        compacted = self._state.compacted or -1
-        if query.first_revision < compacted:
-            return HistoryPage([], query.first_revision - 1, compacted)
-        pairs, upto = mvcc.read_history(self._table, query.first_revision, query.max_changes, query.max_bytes)
-        changes = [Change(pair.mod_revision, pair.key, None, pair if pair.version else None) for pair in pairs]
-        return HistoryPage(changes, UNDECIDED_REVISION if upto is None else upto, compacted)
 
     # ---- Locks and intents -------------------------------------------------------------------------------------------
 
@@ -511,19 +501,19 @@ class Shard(GroupMachine):
         if value is None:
             deleted = mvcc.delete_range(self._table, DeleteRange(key), timestamp, sub)
             assert not isinstance(deleted, Failure), f"deletion of {key!r}: {deleted}"
-            self._changes += [Change(timestamp, key, self._kept(old), None) for old in deleted]
+            self._changes += [Change(timestamp, key, self._kept(old), None, sub) for old in deleted]
         elif isinstance(value, Leased):
             before = mvcc.current(self._table, key)
             if (pair := leased_version(key, before, value, timestamp)) is not None:
                 mvcc.append_change(self._table, pair, sub)
                 self._changes.append(
-                    Change(timestamp, key, before and self._kept(before), pair if pair.version else None)
+                    Change(timestamp, key, before and self._kept(before), pair if pair.version else None, sub)
                 )
         else:
             done = mvcc.put(self._table, Put(key, value), timestamp, sub)
             assert isinstance(done, tuple), f"put of {key!r}: {done}"
             old, new = done
-            self._changes.append(Change(timestamp, key, old and self._kept(old), new))
+            self._changes.append(Change(timestamp, key, old and self._kept(old), new, sub))
         self._newest = max(self._newest, timestamp)
 
     def _kept(self, old: KeyValue) -> KeyValue:

@@ -7,13 +7,14 @@ import pytest
 from ostraka.database import error_messages
 from ostraka.database.commands import Compare, DeleteRange, LeaseGrant, LeaseTimeToLive, Put, PutDone, Range, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
-from ostraka.errors import Conflict, LeaseNotFound
+from ostraka.errors import Conflict, LeaseNotFound, Refused
 from ostraka.model.ids import SECOND
 from ostraka.sharding import leases
 from ostraka.sharding.commands import (
     ABORTED,
     BeginMove,
     BeginSession,
+    CorrectLeaseSize,
     Decide,
     DecideBatch,
     DecideOnTerms,
@@ -31,7 +32,7 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
-from ostraka.sharding.groups import overlay
+from ostraka.sharding.groups import registry
 from ostraka.sharding.permissions import require
 from ostraka.sharding.recovery import propose
 
@@ -114,12 +115,12 @@ def test_the_ledger_gives_no_keys_or_renewals_to_a_lease_that_is_ending():
     ledger.submit(on_terms(1, grant=LeaseGrant(7, 3)), on_terms(2, revoked=(7,)))
     ledger.machine.load(ledger.table)
     assert ledger.do(on_terms(3, attached=(7,))) == LEASE_NOT_FOUND and ledger.do(RenewLeases((7,))).ttls == (0,)
-    assert ledger.do(DecideBatch(Decide(txn(1, 4), ()), 0, 2, (), (), {}, ((7, (1,)),))).skipped == (1,)
+    assert ledger.do(DecideBatch(Decide(txn(1, 4), ()), 0, 2, (), (), {}, ((7, (1,), 51),))).skipped == (1,)
 
 
 def test_late_commands_do_not_concern_a_new_lease_with_the_same_id():
     ledger, granted = LocalGroup(make_ledger_shard), {"grant": LeaseGrant(7, 3)}
-    ended = {"start": 3, "emptied": (7,), "is_last": True}
+    ended = {"start": 3, "emptied": (7,)}
     first = [on_terms(1, attached=(7,)), on_terms(2, **granted), on_terms(3, revoked=(7,)), on_terms(4, **ended)]
     ledger.submit(*first, *first)
     assert ledger.read(ReadLeases(None)) == {}
@@ -184,12 +185,31 @@ def test_many_leases_end_in_few_transactions_and_none_is_divided(keyspace, monke
     assert all({b"a" + each[1:], b"z" + each[1:]} <= names for names in deleted for each in names)
 
 
-def test_a_lease_with_more_keys_than_a_request_may_delete_ends_in_parts(keyspace, monkeypatch):
-    monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 500)
-    monkeypatch.setattr(leases, "MAX_BYTES_TOGETHER", 500)
-    grant(keyspace, 8, *[b"%c%d" % (letter, number) for number in range(20) for letter in b"az"])
-    assert max(map(len, lead(keyspace, 5))) < 12 and values(keyspace) == {}
-    assert keyspace.run(keyspace.coordinator.leases.all()).ids == ()
+def test_a_full_lease_refuses_keys_and_ends_at_one_revision(keyspace, monkeypatch):
+    monkeypatch.setattr(registry, "MAX_LEASE_BYTES", 500)
+    monkeypatch.setattr(leases, "MAX_BYTES_TOGETHER", 100)
+    run, coordinator = keyspace.run, keyspace.coordinator
+    for number in range(15):  # A key counts only once.
+        assert run(coordinator.execute(Put(b"a", b"", 7))).revision
+        run(coordinator.commit(0, (), [Write(b"z", Leased(b"", 7), 0)], b"%d" % number))
+    for number in range(10):
+        last = together(keyspace, *[coordinator.execute(Put(b"%c%d" % (each, number), b"", 7)) for each in b"abyz"])
+    assert last == [registry.LEASE_FULL] * 4 and 9 <= len(values(keyspace)) <= 12
+    with pytest.raises(Refused, match="use several leases"):
+        run(coordinator.commit(0, (), [Write(b"new", Leased(b"", 7), 0)], b"new"))
+    run(coordinator.execute(DeleteRange(b"a", b"m")))
+    keyspace.advance(leases.FULL_PAUSE)
+    assert run(coordinator.execute(Put(b"a", b"", 7))).revision
+    assert len(lead(keyspace, 5)) == 1 and values(keyspace) == {}
+
+
+def test_a_late_count_does_not_concern_a_new_lease_with_the_same_id(keyspace):
+    old = keyspace.groups[LEDGER].query(ReadLeases((7,)))[7].size
+    keyspace.run(keyspace.coordinator.leases.revoke(7))
+    grant(keyspace, 7, b"a")
+    keyspace.run(propose(LEDGER, CorrectLeaseSize(7, old.since, old.added)))
+    new = keyspace.groups[LEDGER].query(ReadLeases((7,)))[7].size
+    assert (new.added, new.removed) == (51, 0)
 
 
 @pytest.mark.parametrize(

@@ -33,6 +33,7 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
+from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
@@ -264,13 +265,15 @@ def _part_in(parts: dict[GroupId, list[Part]], group: GroupId, place: int, start
     return found[-1]
 
 
-def _places_by_lease(tickets: dict[int, Ticket]) -> tuple[tuple[LeaseId, tuple[int, ...]], ...]:
+def _places_by_lease(tickets: dict[int, Ticket]) -> tuple[tuple[LeaseId, tuple[int, ...], int], ...]:
     found: dict[LeaseId, list[int]] = {}
+    sizes: dict[LeaseId, int] = {}
     for place, ticket in tickets.items():
-        for value in ticket.values.values():
+        for key, value in ticket.values.items():
             if isinstance(value, Leased):
                 found.setdefault(value.lease, []).append(place)
-    return tuple([(lease, tuple(places)) for lease, places in found.items()])
+                sizes[value.lease] = sizes.get(value.lease, 0) + DELETED_KEY_BYTES + len(key)
+    return tuple([(lease, tuple(places), sizes[lease]) for lease, places in found.items()])
 
 
 def _wait(signal: Signal, timeout: Duration) -> Work[None]:

@@ -151,10 +151,10 @@ class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
     attached: tuple[LeaseId, ...] = ()  # These leases get keys. They must exist, and must not be ending.
     grant: LeaseGrant | None = None
     revoked: tuple[LeaseId, ...] = ()  # These begin to end. They have the conditions of `attached`.
-    emptied: tuple[LeaseId, ...] = ()  # These lose keys. They must have been ending at the transaction's start.
-    is_last: bool = False  # They lose their last keys, and are removed.
+    emptied: tuple[LeaseId, ...] = ()  # These lose all keys, and are removed. They must be ending since the start.
     session: SessionRequest | None = None  # This request must be new.
     result: Response | Failure | None = None  # The session stores this as its reply, with the commit timestamp.
+    sizes: tuple[tuple[LeaseId, int], ...] = ()  # The size of the keys that each lease gets. It must have room.
 
 
 class DecideOnTerms(Decide, frozen=True, tag=15):
@@ -178,6 +178,22 @@ class ExpireLeases(Command, frozen=True, tag=17):
     ids: tuple[LeaseId, ...] = ()
 
 
+class LeaseSize(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The ledger's estimate of a lease's keys: they have at most `added` - `removed` bytes."""
+
+    since: Index = 0  # The entry with its first put. It differs for a later lease with the same id.
+    added: int = 0  # All puts count, since the ledger can't know which keys are new.
+    removed: int = 0
+
+
+class CorrectLeaseSize(Command, frozen=True, tag=19):
+    """Raise `LeaseSize.removed` to this value. Reply: `Done`. Since command version 12."""
+
+    lease: LeaseId
+    since: Index
+    removed: int
+
+
 class BeginSession(Command, frozen=True, tag=18):
     """As `database.commands.RegisterSession`. Repeated, it begins another session. Since command version 12."""
 
@@ -196,7 +212,7 @@ class DecideBatch(Command, frozen=True, tag=13):
     skipped: tuple[int, ...]  # The places of the transactions that are not prepared in all their groups.
     own: tuple[Part, ...]  # The parts in the ledger's own ranges, as in `PrepareAndDecide`.
     requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
-    leases: tuple[tuple[LeaseId, tuple[int, ...]], ...] = ()  # Each lease, with the places that attach keys to it.
+    leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...] = ()  # Each with the places and the size of its puts.
 
 
 class AddGroup(Command, frozen=True, tag=14):
@@ -684,6 +700,7 @@ class LeaseState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ttl: int
     deadline: ClusterTime
     ending: Timestamp
+    size: LeaseSize = LeaseSize()  # It is omitted in the list of all leases.
 
 
 class ReadDueLeases(msgspec.Struct, frozen=True, gc=False):
@@ -841,7 +858,7 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
-_RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | BeginSession
+_RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
 _LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve | ReserveKeys

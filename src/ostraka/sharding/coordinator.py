@@ -95,9 +95,10 @@ from ostraka.sharding.evaluation import Evaluation
 from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.execution import LIMIT_ERRORS, committed_at, is_plain, with_revision
 from ostraka.sharding.groups.locks import is_one_key, merged, range_of
+from ostraka.sharding.groups.registry import LEASE_FULL
 from ostraka.sharding.groups.sorted_keys import SortedKeys
 from ostraka.sharding.key_queues import KeyQueues
-from ostraka.sharding.leases import Leases, leases_of
+from ostraka.sharding.leases import Leases, leases_of, sizes_of
 from ostraka.sharding.moves import Moves
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
@@ -285,12 +286,14 @@ class Coordinator:
                 return response
             read = ()
         is_stored = session is not None and len(encode(response)) <= results.MAX_STORED_RESULT_BYTES
-        terms = Terms(leases, session=session, result=response if is_stored else None)
+        terms = Terms(leases, session=session, result=response if is_stored else None, sizes=sizes_of(leases, writes))
         txn = self._new_txn(snapshot.timestamp)
         attempt = self._attempt(txn, first_start, _prepares(snapshot, txn, first_start, read, writes), b"", terms)
         reply = yield from _with_room_for(writes, attempt, share)
         if isinstance(reply, Answered):
             return reply.result
+        if reply == LEASE_FULL and (yield from self.leases.find_room(terms)):
+            return Outcome(ABORTED)
         return Outcome(ABORTED) if reply == LEASE_NOT_FOUND else _result(response, reply)
 
     def commit(
@@ -394,7 +397,8 @@ class Coordinator:
     ) -> Work[Committed]:
         """Begin new attempts until one succeeds, or it is clear that none can succeed."""
         pause = MOVE_PAUSE
-        terms = Terms(tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)})))
+        leases = tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)}))
+        terms = Terms(leases, sizes=sizes_of(leases, writes) if leases else ())
         while True:
             txn = self._new_txn(start)
             reply = yield from self._attempt(
@@ -402,7 +406,7 @@ class Coordinator:
             )
             if isinstance(reply, Outcome) and reply.timestamp:
                 return Committed(reply.timestamp)
-            if isinstance(reply, Busy):
+            if isinstance(reply, Busy) or (reply == LEASE_FULL and (yield from self.leases.find_room(terms))):
                 continue
             if isinstance(reply, NotMine):
                 yield Pause(pause)

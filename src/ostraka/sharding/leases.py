@@ -4,11 +4,15 @@ A lease ends in two steps. First, the ledger records that it is *ending*, and co
 can be listed. Then one transaction deletes them in all groups, and removes the lease. If the node of the first step
 dies, the ledger's leader does the second one.
 
+A transaction has a limited size, so a lease has one, too. The ledger adds up its puts, and refuses them above the limit.
+Then a coordinator counts the keys that the lease really has, and corrects the sum.
+
 Evidence: tests/sharding/test_leases.py. Reasons: docs/decisions/0032-the-ledger-holds-leases-and-sessions.md.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -32,6 +36,7 @@ from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
 from ostraka.sharding.commands import (
     Answered,
+    CorrectLeaseSize,
     DueLeases,
     EntryTime,
     ExpireLeases,
@@ -48,7 +53,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     Write,
 )
-from ostraka.sharding.groups import overlay
+from ostraka.sharding.groups import overlay, registry
 from ostraka.sharding.permissions import PermissionsChanged, permitted
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot, wait_for_versions
 from ostraka.sharding.recovery import RETRY_PAUSE, propose
@@ -61,6 +66,9 @@ MAX_BYTES_TOGETHER = 256 << 10
 
 EXPIRY_INTERVAL: Final[Duration] = 250 * MILLISECOND
 """The time between two checks while a lease has less than a second left."""
+
+FULL_PAUSE: Final[Duration] = 3 * SECOND
+"""The time for which a node refuses puts with a full lease, before it counts the keys again."""
 
 ALL_KEYS: Final = (KeyRange(b"", b""),)
 
@@ -76,6 +84,8 @@ class Leases:
         self._attempt: Final = attempt
         self._is_expiring = False
         self._seen_ending: set[LeaseId] = set()  # The leases that were ending at the last check.
+        self._counting: Final[set[LeaseId]] = set()
+        self._full: Final[set[LeaseId]] = set()
 
     def grant(self, command: LeaseGrant, version: int = 0) -> Work[LeaseGranted | Failure]:
         done = yield from permitted(self._ledger, version, self._commit(Terms(grant=command)))
@@ -156,6 +166,43 @@ class Leases:
             if isinstance(reply, Failure | Answered) or (isinstance(reply, Outcome) and reply.timestamp):
                 return reply
 
+    # ---- The size of leases ------------------------------------------------------------------------------------------
+
+    def find_room(self, terms: Terms) -> Work[bool]:
+        """Count the keys of the leases that the ledger takes for full. False: one of them really is."""
+        for lease, size in terms.sizes:
+            while lease in self._counting:
+                yield Pause(RETRY_PAUSE)
+            self._counting.add(lease)
+            try:
+                has_room = yield from self._count(lease, size)
+            finally:
+                self._counting.remove(lease)
+            if not has_room:
+                return False
+        return True
+
+    def _count(self, lease: LeaseId, size: int) -> Work[bool]:
+        # The sum is read before the keys. So a put in between counts twice, and none is missed.
+        known: LeaseState | None = (yield Ask(self._ledger, ReadLeases((lease,)))).get(lease)
+        if known is None or registry.has_room(known.size, size):
+            return True
+        if lease in self._full:
+            return False
+        found = _size((yield from self.keys((lease,), ALL_KEYS, registry.MAX_LEASE_BYTES)))
+        if found + size > registry.MAX_LEASE_BYTES:
+            yield Start(self._remember_full(lease))
+            return False
+        yield from propose(self._ledger, CorrectLeaseSize(lease, known.size.since, known.size.added - found))
+        return True
+
+    def _remember_full(self, lease: LeaseId) -> Work[None]:
+        self._full.add(lease)
+        try:
+            yield Pause(FULL_PAUSE)
+        finally:
+            self._full.remove(lease)
+
     # ---- The end of leases -------------------------------------------------------------------------------------------
 
     def expire(self) -> Work[None]:
@@ -198,23 +245,19 @@ class Leases:
             if not leases:
                 return snapshot.timestamp
             first_start, some = first_start or snapshot.timestamp, leases[:count]
-            max_bytes = overlay.MAX_DELETED_BYTES if len(some) == 1 else MAX_BYTES_TOGETHER
-            keys = yield from self.keys(some, ALL_KEYS, max_bytes)
-            terms = Terms(emptied=some, is_last=_size(keys) <= max_bytes)
-            if not terms.is_last and len(some) > 1:
+            keys = yield from self.keys(some, ALL_KEYS, sys.maxsize if len(some) == 1 else MAX_BYTES_TOGETHER)
+            if len(some) > 1 and _size(keys) > MAX_BYTES_TOGETHER:
                 count = len(some) // 2
                 continue
-            while _size(keys) > max_bytes and len(keys) > 1:  # The end can't be refused, so it takes several revisions.
-                del keys[len(keys) // 2 :]
             writes = [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)]
             try:
-                attempt = self._attempt(snapshot, first_start, writes, terms)
+                attempt = self._attempt(snapshot, first_start, writes, Terms(emptied=some))
                 reply = yield from permitted(self._ledger, snapshot.permissions, attempt)
             except PermissionsChanged:
                 continue
             if not (isinstance(reply, Outcome) and reply.timestamp):
                 yield Pause(RETRY_PAUSE)
-            elif terms.is_last and some == leases:
+            elif some == leases:
                 return reply.timestamp
             else:
                 count *= 2
@@ -223,6 +266,15 @@ class Leases:
 def leases_of(command: Operation) -> tuple[LeaseId, ...]:
     """The leases that the puts of a command name."""
     return tuple(sorted({part.lease for part in parts_of(command) if isinstance(part, Put) and part.lease}))
+
+
+def sizes_of(leases: tuple[LeaseId, ...], writes: Sequence[Write]) -> tuple[tuple[LeaseId, int], ...]:
+    """The `Terms.sizes` of a transaction that names these leases."""
+    sizes = dict.fromkeys(leases, 0)
+    for write in writes:
+        if isinstance(write.value, Leased) and write.value.lease in sizes:
+            sizes[write.value.lease] += overlay.DELETED_KEY_BYTES + len(write.key)
+    return tuple(sizes.items())
 
 
 def _size(keys: list[tuple[bytes, LeaseId]]) -> int:

@@ -12,7 +12,7 @@ Rows, by their first byte:
     r timestamp, request  a request whose attempts with this start are aborted
     g group               `DataGroup`
     o key                 the `OwnedRange` that begins with this key
-    e l s                 leases and sessions: see `registry`
+    a e l s               leases and sessions: see `registry`
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from ostraka.sharding.commands import (
     BatchOutcome,
     BeginMove,
     BeginSession,
+    CorrectLeaseSize,
     Decide,
     DecideBatch,
     DecideIfPermitted,
@@ -126,6 +127,7 @@ class Ledger(GroupMachine):
             DecideOnTerms: self._decide,
             RenewLeases: self._renew_leases,
             ExpireLeases: self._expire_leases,
+            CorrectLeaseSize: self._correct_lease_size,
             BeginSession: self._begin_session,
             Abort: self._abort,
             AbortRequest: self._abort_request,
@@ -263,8 +265,8 @@ class Ledger(GroupMachine):
     def commit_batch(self, command: DecideBatch, shard: Shard) -> Outcome:
         """Commit a batch. Transactions without a request id and without keys in this `shard` cost nothing."""
         first, skipped = self._state.clock + 1, set(command.skipped)
-        for lease, places in command.leases:
-            if not self._registry.is_alive(lease):
+        for lease, places, size in command.leases:
+            if not self._registry.attach(lease, size):
                 skipped.update(places)
         own = {part.place: part for part in command.own}
         for place in sorted({*own, *command.requests} - skipped):
@@ -340,6 +342,10 @@ class Ledger(GroupMachine):
             self._state.clock += 1
             self._registry.expire(command.ids, self._state.clock)
         return EntryTime(self._now)
+
+    def _correct_lease_size(self, command: CorrectLeaseSize) -> Reply:
+        self._registry.correct_size(command)
+        return Done()
 
     def _begin_session(self, command: BeginSession) -> Reply:
         return self._registry.begin_session(command.nonce)

@@ -1,6 +1,7 @@
 """The leases and sessions of a sharded keyspace. They are in its ledger, which checks them when it decides.
 
 Rows, by their first byte:
+    a lease  the `LeaseSize` of a lease that has had keys
     l lease  as in `database.lease`; the data groups have the rows `k` of their keys
     e lease  the timestamp since which a lease is ending
     s        the rows of `database.sessions` follow this byte
@@ -14,7 +15,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database import error_messages
-from ostraka.database.commands import Failure, LeaseId, Reply, Response, SessionBegun
+from ostraka.database.commands import Code, Failure, LeaseId, Reply, Response, SessionBegun
 from ostraka.database.digest import TrackedTable
 from ostraka.database.lease import MAX_TTL, Leases, row_key
 from ostraka.database.sessions import Sessions, reply_and_user
@@ -23,7 +24,9 @@ from ostraka.model.machine import Table
 from ostraka.model.requests import Entry, Request
 from ostraka.sharding.commands import (
     Answered,
+    CorrectLeaseSize,
     DueLeases,
+    LeaseSize,
     LeaseState,
     ReadDueLeases,
     SessionRequest,
@@ -31,9 +34,20 @@ from ostraka.sharding.commands import (
     Timestamp,
     encode,
 )
+from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.execution import committed_at
 from ostraka.sharding.groups.machine import TableSection
 
+MAX_LEASE_BYTES = 8 << 20
+"""Size of a lease's keys above which puts may be refused. The ledger admits a quarter more, so that counts are rare."""
+
+LEASE_FULL: Final = Failure(
+    Code.FAILED_PRECONDITION,
+    f"ostraka: the lease would have more than {MAX_LEASE_BYTES >> 20} MiB of keys, with {overlay.DELETED_KEY_BYTES} "
+    "bytes more for each key: use several leases; nothing was done",
+)
+
+_decode_size: Final = msgspec.msgpack.Decoder(LeaseSize).decode
 _decode_result: Final = msgspec.msgpack.Decoder(Response | Failure).decode
 
 
@@ -67,6 +81,8 @@ class Registry:
             return earlier
         if not all(map(self.is_alive, terms.attached + terms.revoked)):
             return error_messages.LEASE_NOT_FOUND
+        if not all(has_room(self._size(lease), size) for lease, size in terms.sizes):
+            return LEASE_FULL
         # A lease that began to end later is a new one with the same id. The transaction has not seen its keys.
         if any(self._ending.get(lease, start + 1) > start for lease in terms.emptied):
             return error_messages.LEASE_NOT_FOUND
@@ -80,11 +96,14 @@ class Registry:
         """Carry out terms that have no `refusal`."""
         if terms.grant is not None:
             self._leases.grant(terms.grant.id, terms.grant.ttl, self._now)
+        for lease, size in terms.sizes:
+            self.attach(lease, size)
         for lease in terms.revoked:
             self._begin_end(lease, timestamp)
-        for lease in dict.fromkeys(terms.emptied) if terms.is_last else ():
+        for lease in dict.fromkeys(terms.emptied):
             self._leases.remove(lease)
             self._table.delete(_ending_key(lease))
+            self._table.delete(_size_key(lease))
             del self._ending[lease]
         if terms.session is not None:
             result = terms.result or error_messages.REPLY_DISCARDED
@@ -95,6 +114,25 @@ class Registry:
 
     def is_alive(self, lease: LeaseId) -> bool:
         return self._leases.get(lease) is not None and lease not in self._ending
+
+    def attach(self, lease: LeaseId, size: int) -> bool:
+        """Count keys of this size for a lease. False: it can't get them."""
+        known = self._size(lease)
+        if not (self.is_alive(lease) and has_room(known, size)):
+            return False
+        self._table.put(
+            _size_key(lease), encode(LeaseSize(known.since or self._index, known.added + size, known.removed))
+        )
+        return True
+
+    def correct_size(self, command: CorrectLeaseSize) -> None:
+        known = self._size(command.lease)
+        if known.since == command.since and known.removed < command.removed:
+            self._table.put(_size_key(command.lease), encode(LeaseSize(known.since, known.added, command.removed)))
+
+    def _size(self, lease: LeaseId) -> LeaseSize:
+        row = self._table.get(_size_key(lease))
+        return LeaseSize() if row is None else _decode_size(row)
 
     def renew(self, lease: LeaseId) -> int:
         """Returns the TTL, or 0 if the lease is not alive."""
@@ -113,7 +151,9 @@ class Registry:
     def states(self, leases: tuple[LeaseId, ...] | None) -> dict[LeaseId, LeaseState]:
         """The answer to `ReadLeases`."""
         return {
-            lease: LeaseState(known.ttl, known.deadline, self._ending.get(lease, 0))
+            lease: LeaseState(
+                known.ttl, known.deadline, self._ending.get(lease, 0), self._size(lease) if leases else LeaseSize()
+            )
             for lease in (self._leases.by_deadline() if leases is None else leases)
             if (known := self._leases.get(lease)) is not None
         }
@@ -138,9 +178,18 @@ class Registry:
         return Answered(_decode_result(reply)) if request.user in ("", user) else error_messages.REPLY_OF_ANOTHER_USER
 
 
+def has_room(known: LeaseSize, size: int) -> bool:
+    """True if the ledger lets a lease get keys of this size."""
+    return known.added - known.removed + size <= MAX_LEASE_BYTES * 5 // 4
+
+
 def _as_request(request: SessionRequest) -> Request:
     return Request(b"", request.client, request.number, request.acked)
 
 
 def _ending_key(lease: LeaseId) -> bytes:
     return b"e" + row_key(lease)[1:]
+
+
+def _size_key(lease: LeaseId) -> bytes:
+    return b"a" + row_key(lease)[1:]

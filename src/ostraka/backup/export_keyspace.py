@@ -3,7 +3,7 @@
 The history of the keyspace is spread over its data groups, and a group may have copies of ranges that belong to others.
 So the histories are merged, and each range is read from the group that owned it at the revision of the backup.
 
-A node that lacks replicas reads the keys from other nodes instead. Its backup has no older versions.
+A node that lacks replicas reads the history from other nodes instead.
 
 Like `export`, this module runs in a separate process.
 """
@@ -13,10 +13,8 @@ from __future__ import annotations
 import sqlite3
 import sys
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
-from itertools import groupby
-from operator import itemgetter
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +25,7 @@ from ostraka.backup.export import change_row, lease_row, up_to, with_digest, wri
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
 from ostraka.database import lease, mvcc
-from ostraka.database.commands import KeyValue, encode
+from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
@@ -39,25 +37,31 @@ from ostraka.storage.read_only import ReadOnlyStore
 
 _BUCKETS: Final = (b"alarm", b"auth", b"authRoles", b"authUsers", b"cluster")
 _LATER_BUCKETS: Final = (b"members", b"members_removed")
+_decode_page: Final = msgspec.msgpack.Decoder(dict[int, LeaseState] | list[tuple[KeyValue, int]] | int).decode
 
 
 class KeyspaceState:
     """The state of a keyspace, which has all versions up to a timestamp."""
 
-    def __init__(self, table_of: Callable[[GroupId], TableView], ledger: GroupId, timestamp: Timestamp) -> None:
-        """`table_of` returns the table of a group. Raises StorageError."""
+    def __init__(
+        self,
+        table_of: Callable[[GroupId], TableView],
+        ledger: GroupId,
+        timestamp: Timestamp,
+        ranges: Sequence[OwnedRange] = (),
+    ) -> None:
+        """`table_of` returns the table of a group. `ranges` replace the ledger's range map. Raises StorageError."""
         self._table: Final = table_of
         self._timestamp: Final = timestamp
         rows = self._table(ledger).scan
-        ranges = [*rows(b"lo", b"lp")]  # The range map of a `LedgerShard`.
+        ranges = ranges or [msgspec.msgpack.decode(row, type=OwnedRange) for _, row in rows(b"lo", b"lp")]
         if not ranges and timestamp > 1:
             raise StorageError("the keyspace was deleted while the backup began")
-        self._ranges: Final = [msgspec.msgpack.decode(row, type=OwnedRange) for _, row in ranges]
         self._ttls: Final = {
             int.from_bytes(name[2:], "big", signed=True): lease.decode(row).ttl for name, row in rows(b"ll", b"lm")
         }
-        self._starts: Final = [owned.start for owned in self._ranges]
-        self._owners: Final = [owner_at(owned, timestamp) for owned in self._ranges]
+        self._starts: Final = [owned.start for owned in ranges]
+        self._owners: Final = [owner_at(owned, timestamp) for owned in ranges]
         self._compacted: Final = max([self._compacted_in(group) for group in set(self._owners)], default=0)
         if self._compacted > timestamp:
             raise StorageError("the keyspace was compacted while the backup began: try again")
@@ -81,38 +85,34 @@ class KeyspaceState:
                 yield change_row(name[1:], pair)
 
 
-class ReceivedKeys:
-    """The keys of a keyspace at a timestamp. A backup has them in the order of revisions, so a temporary file sorts."""
+class ReceivedHistory:
+    """The history of a keyspace up to a timestamp. It arrives in any order, so a temporary file sorts it."""
 
     def __init__(self, pages: Iterable[bytes], timestamp: Timestamp) -> None:
-        """`pages`: the encoded leases, and lists of pairs. Raises StorageError."""
+        """`pages`: see `keyspace_backup.BackupPages`. Raises StorageError."""
         self._timestamp: Final = timestamp
+        self._compacted: Timestamp = 0
         self._ttls: dict[int, int] = {}
         self._file: Final = sqlite3.connect("")  # The file has no name, so it vanishes with the process.
         try:
-            self._file.execute("CREATE TABLE pairs (revision INTEGER, pair BLOB)")
-            for page in pages:
-                pairs = msgspec.msgpack.decode(page, type=list[KeyValue] | dict[int, LeaseState])
-                if isinstance(pairs, dict):
-                    self._ttls = {number: each.ttl for number, each in pairs.items()}
-                    continue
-                self._file.executemany(
-                    "INSERT INTO pairs VALUES (?, ?)", [(each.mod_revision, encode(each)) for each in pairs]
-                )
-            self._file.execute("CREATE INDEX by_revision ON pairs (revision)")
+            self._file.execute("CREATE TABLE changes (name BLOB, row BLOB)")
+            for page in map(_decode_page, pages):
+                if isinstance(page, dict):
+                    self._ttls = {number: each.ttl for number, each in page.items()}
+                elif isinstance(page, int):
+                    self._compacted = page
+                else:
+                    rows = [change_row(mvcc.encode_change_id(pair.mod_revision, sub), pair) for pair, sub in page]
+                    self._file.executemany("INSERT INTO changes VALUES (?, ?)", rows)
+            self._file.execute("CREATE INDEX by_name ON changes (name)")
         except sqlite3.Error as error:
             raise StorageError(f"no temporary copy of the keys: {error}; set TMPDIR to a directory with room") from None
+        if self._compacted > timestamp:
+            raise StorageError("the backup's revision was compacted meanwhile: try again")
 
     def buckets(self) -> Buckets:
-        return _buckets(self._timestamp, self._timestamp, self._changes(), self._ttls)
-
-    def _changes(self) -> Iterator[Row]:
-        decode = msgspec.msgpack.Decoder(KeyValue).decode
-        for revision, rows in groupby(
-            self._file.execute("SELECT * FROM pairs ORDER BY revision, rowid"), itemgetter(0)
-        ):
-            for sub, (_, pair) in enumerate(rows):
-                yield change_row(mvcc.encode_change_id(revision, sub), decode(pair))
+        changes = self._file.execute("SELECT * FROM changes ORDER BY name")
+        return _buckets(self._timestamp, self._compacted, changes, self._ttls)
 
 
 def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row], ttls: dict[int, int]) -> Buckets:
@@ -134,7 +134,9 @@ def keyspace_backup(directory: Path, ledger: GroupId, timestamp: Timestamp) -> I
     """A backup from the table in this directory. `ledger` 0: from the standard input. Raises StorageError."""
     if ledger:
         return with_digest(KeyspaceState(tables_in(directory), ledger, timestamp).buckets)
-    return with_digest(ReceivedKeys(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets)
+    return with_digest(
+        ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets
+    )
 
 
 def tables_in(directory: Path) -> Callable[[GroupId], TableView]:

@@ -819,6 +819,14 @@ class ReadVersions(msgspec.Struct, frozen=True, gc=False):
     position: bytes = b""  # `VersionPage.position` of the previous page; empty: begin with the first version.
 
 
+class ReadOlderVersions(msgspec.Struct, frozen=True, gc=False):
+    """Read the versions before a change id, the newest first. Answer: `VersionPage`; None if the group lacks a range."""
+
+    ranges: tuple[KeyRange, ...]  # In their order.
+    position: bytes
+    max_bytes: int
+
+
 class VersionPage(msgspec.Struct, frozen=True, gc=False):
     """Versions of a range, and their `subs`: see `Load`."""
 

@@ -32,6 +32,7 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadLeases: dict[int, c.LeaseState],
     c.ReadDueLeases: c.DueLeases,
     c.ReadLeaseKeys: list[tuple[bytes, int]] | None,
+    c.ReadOlderVersions: c.VersionPage | None,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

@@ -3,11 +3,15 @@
 Each group continues from its most advanced table and log, like the default group. The ledger then tells which prepared
 transactions are committed. If the survivors lack a part of a transaction, the state is the one before it. So the state
 contains each transaction whole, unless the survivors have no replica of some group.
+
+Without the ledger, each other group gives its newest versions, and all prepared transactions count as aborted.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -25,8 +29,12 @@ from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis
 from ostraka.node.keyspaces.sharded import machines
 from ostraka.sharding.commands import (
     ABORTED,
+    HeldRanges,
+    Holding,
+    ListHeldRanges,
     ListPrepared,
     Outcome,
+    OwnedRange,
     ReadClock,
     ReadOutcomes,
     Resolve,
@@ -34,6 +42,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     encode,
 )
+from ostraka.sharding.groups.holdings import READABLE
 
 
 class SurvivingKeyspace:
@@ -56,10 +65,15 @@ class SurvivingKeyspace:
             self._continue(group)
         for group in self._machines:
             self._resolve(group)
+        self._ranges: list[OwnedRange] = []
+        if self._ledger in self.lost_groups:
+            held = {each: self._ask(each, ListHeldRanges()) for each in self._machines if each not in self.lost_groups}
+            self._ranges = newest_copies(held, self._ledger)
+            self.revision = max([self.revision, *[each.newest for each in held.values()]])
 
     def backup(self) -> Iterator[bytes]:
         """A backup of the keyspace, in pieces, for `ostraka keyspace restore`."""
-        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, self.revision).buckets)
+        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, self.revision, self._ranges).buckets)
 
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.survivors, self._recovered.placements.groups.get(group)
@@ -126,3 +140,18 @@ class SurvivingKeyspace:
             Entry(last.index + 1, last.epoch, last.stamp, Kind.REQUESTS, (Batch(1, 1, 1, pack((request,))),)),
             self._tables[group],
         )
+
+
+def newest_copies(held: dict[GroupId, HeldRanges], lost: GroupId) -> list[OwnedRange]:
+    """A range map that gives each key to the group with its newest complete copy, or else to the lost group."""
+    starts = sorted({b"", *[each.start for found in held.values() for each in found.ranges]})
+    ranges = []
+    for start, end in pairwise([*starts, b""]):
+        copies = [(0, False, lost)]
+        for group, found in held.items():
+            copy = found.ranges[bisect_right(found.ranges, start, key=lambda each: each.start) - 1]
+            if copy.holding in READABLE:  # After a move, the frozen source has the same epoch as the target.
+                copies.append((copy.epoch, copy.holding != Holding.FROZEN, group))
+        epoch, _, owner = max(copies)
+        ranges.append(OwnedRange(start, end, epoch, ((0, owner),)))
+    return ranges

@@ -1,25 +1,88 @@
-"""The backup of a sharded keyspace on a node that lacks replicas: it reads all keys, and passes them to the process."""
+"""The backup of a sharded keyspace on a node that lacks replicas: it reads the history for the backup's process."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ostraka.backup.pages import REQUEST, framed
+from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import OstrakaError
+from ostraka.model.ids import GroupId
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.server.tasks.backup_process import BackupProcess
-from ostraka.sharding.commands import FoundAt, ReadLeases, Timestamp, encode
-from ostraka.sharding.reads import read_page
-from ostraka.sharding.steps import ask
+from ostraka.sharding.commands import (
+    KeyRange,
+    ListHeldRanges,
+    ReadLeases,
+    ReadOlderVersions,
+    Timestamp,
+    VersionPage,
+    encode,
+)
+from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot
+from ostraka.sharding.routing import parts_by_owner
+from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Work, all_of, ask
 
 PAGE_ATTEMPTS: Final = 3
 """Number of attempts to read one page, so that an election does not end a long backup."""
 
+PAGE_BYTES: Final = 1 << 20
+"""Approximate maximum size of the versions that a group reads for one page."""
+
+
+class BackupPages:
+    """The pages for `export_keyspace.ReceivedHistory`: the leases, the versions, and the compacted revision.
+
+    A compaction may run meanwhile. It removes a deletion together with the earlier versions of its key. So the newest
+    versions are read first: otherwise the backup could get a key, and miss its deletion.
+    """
+
+    def __init__(self, ledger: GroupId, timestamp: Timestamp) -> None:
+        self._ledger: Final = ledger
+        # Key ranges, and the change id before which their versions are unread.
+        self._unread: list[tuple[tuple[KeyRange, ...], bytes]] = [
+            ((KeyRange(b"", b""),), encode_change_id(timestamp + 1, 0))
+        ]
+        self._has_leases = self._has_all = False
+
+    def next(self) -> Work[bytes]:
+        """Read the next page; empty: there are no more. It can be repeated after an error."""
+        if not self._has_leases:
+            leases = yield Ask(self._ledger, ReadLeases(None))
+            self._has_leases = True
+            return encode(leases)
+        while self._unread:
+            page = yield from self._versions()
+            if page is not None:
+                return encode(list(zip(page.versions, page.subs, strict=True)))
+        if self._has_all:
+            return b""
+        snapshot = yield from fresh_snapshot(self._ledger)
+        held = yield from all_of([ask(group, ListHeldRanges()) for group in snapshot.needed])
+        self._has_all = True
+        return encode(max([each.compacted for each in held]))
+
+    def _versions(self) -> Work[VersionPage | None]:
+        """Read from the present owner, since a range moves with its history. None: it has not adopted the range yet."""
+        ranges, position = self._unread[-1]
+        snapshot = yield from fresh_snapshot(self._ledger)
+        (group, owned, _), *others = parts_by_owner(snapshot.ranges, ranges, (), bytes)
+        yield Applied(group, snapshot.needed[group])
+        page: VersionPage | None = yield Ask(group, ReadOlderVersions(owned, position, PAGE_BYTES))
+        if page is None:
+            yield Pause(MAX_MOVE_PAUSE)
+            yield ReadIndex(group)
+            return None
+        self._unread[-1:] = [(keys, position) for _, keys, _ in others]
+        if page.more:
+            self._unread.append((owned, page.position))
+        return page
+
 
 class KeyspaceBackup(BackupProcess):
-    """A backup whose process gets the leases, and the keys at a timestamp: see `export_keyspace.ReceivedKeys`."""
+    """A backup whose process gets `BackupPages`. Its timestamp is that of a `Coordinator.complete_snapshot`."""
 
     def __init__(
         self,
@@ -32,35 +95,26 @@ class KeyspaceBackup(BackupProcess):
     ) -> None:
         super().__init__(module, arguments, partial(self._received, on_data), on_end, has_input=True)
         self._keyspace: Final = keyspace
-        self._timestamp: Final = timestamp
-        self._next: bytes | None = b""  # The first key of the next page. None: all keys are read.
-        self._has_sent_leases = self._has_sent_all = False
+        self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp)
+        self._has_sent_all = False
 
     def _received(self, on_data: Callable[[bytes], None], output: bytes) -> None:
         if self._has_sent_all or output != REQUEST:
             on_data(output)
-        elif self._next is None:
-            self._has_sent_all = True
-            self.write(framed(b""))
         else:
-            self._read(self._next, 1)
+            self._read(1)
 
-    def _read(self, start: bytes, attempt: int) -> None:
-        def answered(page: Any, error: OstrakaError | None) -> None:
+    def _read(self, attempt: int) -> None:
+        def answered(page: bytes | None, error: OstrakaError | None) -> None:
             if self._stopped:
                 return
-            if isinstance(page, FoundAt):
-                self._next = page.next or None
-                self.write(framed(encode(page.kvs)))
-            elif isinstance(page, dict):
-                self._has_sent_leases = True
-                self.write(framed(encode(page)))
-            elif page is None and attempt < PAGE_ATTEMPTS:
-                self._read(start, attempt + 1)
+            if page is not None:
+                self._has_sent_all = not page
+                self.write(framed(page))
+            elif attempt < PAGE_ATTEMPTS:
+                self._read(attempt + 1)
             else:
                 self.stop()
-                self._on_end(f"{error if page is None else page.message}: try again")
+                self._on_end(f"{error}: try again")
 
-        ledger = self._keyspace.keyspace.ledger
-        work = read_page(ledger, start, self._timestamp) if self._has_sent_leases else ask(ledger, ReadLeases(None))
-        self._keyspace.run(work, answered)
+        self._keyspace.run(self._pages.next(), answered)

@@ -1,7 +1,8 @@
-"""Copies of a range's versions, for moves between data groups."""
+"""Copies of a range's versions, for moves between data groups, and for backups."""
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final
@@ -9,7 +10,7 @@ from typing import Final
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.model.machine import Table, TableView
-from ostraka.sharding.commands import KeyRange, Load, ReadVersions, VersionPage
+from ostraka.sharding.commands import KeyRange, Load, ReadOlderVersions, ReadVersions, VersionPage
 from ostraka.sharding.groups.locks import contains
 
 ROWS_PER_PAGE = 2000
@@ -37,6 +38,22 @@ def read_versions(table: TableView, query: ReadVersions) -> VersionPage:
             versions.append(pair)
             subs.append(int.from_bytes(row_key[-4:], "big"))
     return VersionPage(tuple(versions), tuple(subs), position, more)
+
+
+def read_older_versions(table: TableView, query: ReadOlderVersions) -> VersionPage:
+    """Answer a query: see `ReadOlderVersions`."""
+    versions: list[KeyValue] = []
+    subs: list[int] = []
+    starts, left = [keys.start for keys in query.ranges], query.max_bytes
+    for number, (row_key, row) in enumerate(table.scan(b"h", b"h" + query.position, reverse=True), 1):
+        pair = mvcc.decode_pair(row)
+        if contains(query.ranges[bisect_right(starts, pair.key) - 1], pair.key):
+            versions.append(pair)
+            subs.append(int.from_bytes(row_key[-4:], "big"))
+        left -= len(row)
+        if number == ROWS_PER_PAGE or left <= 0:
+            return VersionPage(tuple(versions), tuple(subs), row_key[1:], True)
+    return VersionPage(tuple(versions), tuple(subs), b"", False)
 
 
 def is_valid(command: Load) -> bool:

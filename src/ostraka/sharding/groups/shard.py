@@ -84,6 +84,7 @@ from ostraka.sharding.commands import (
     ReadKeys,
     ReadLeaseKeys,
     ReadLoad,
+    ReadOlderVersions,
     ReadVersions,
     Reserve,
     Reserved,
@@ -103,7 +104,7 @@ from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
 from ostraka.sharding.groups.overlay import Overlay
-from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_versions
+from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_older_versions, read_versions
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
 MAX_ROWS_TO_READ = 2_000
@@ -206,6 +207,10 @@ class Shard(GroupMachine):
                 return GroupLoad(sample_keys(self._table, self._newest, query.stored))
             case ReadVersions():
                 return read_versions(self._table, query)
+            case ReadOlderVersions():
+                return (
+                    None if self._holdings.refusal(query.ranges, READABLE) else read_older_versions(self._table, query)
+                )
             case ListHeldRanges():
                 is_sweeping = state.sweep_from is not None and not self._holdings.are_copied
                 newest = max(self._newest, state.floor)  # Only versions below the floor are ever removed.

@@ -101,13 +101,15 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
             are_whole, placement = False, recovered.placements.groups.get(group)
             owners = ", ".join(names.get(node) or f"{node:x}" for node in placement.nodes) if placement else "others"
             print(f"\nTHE KEYS OF GROUP {group} OF {each.name} ARE MISSING: its replicas were on {printable(owners)}.")
-        if each.ledger in keyspace.lost_groups:
-            print(f"\nThe keyspace {each.name} is not saved, since it can't be read without group {each.ledger}.")
+        if {*each.groups} <= {*keyspace.lost_groups}:
+            print(f"\nThe keyspace {each.name} is not saved, since none of its groups is left.")
             continue
         path = directory / f"{each.name}{'.partial' if keyspace.lost_groups else ''}.db"
         _write(path, keyspace.backup())
-        print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}, the same in all its groups")
-        if keyspace.has_gaps:
+        print(f"\n{path}: the sharded keyspace {each.name} at revision {keyspace.revision}")
+        if each.ledger in keyspace.lost_groups:
+            print("  ITS LEDGER IS LOST: transactions may be incomplete or missing, and all leases count as expired.")
+        elif keyspace.has_gaps:
             print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
         elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")

@@ -166,6 +166,8 @@ def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated
         for line in (
             "put key 3",
             "get key",
+            "get a --keyspace orders",
+            "put a 3 --keyspace orders",
             "mirror failover --source-is-down",
             f"backup save {new.directory}/partial",
         ):

@@ -17,6 +17,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ostraka.api import etcd
+from ostraka.api.services import COPIER
 from ostraka.backup import bucket_file
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import by_creation, newest_pairs
@@ -139,6 +140,7 @@ class Restore:
         revision = next_revision(self._backup.revisions[part.name])
         self._call(f"{_KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=part.name, revision=revision))
         with open_client(self._options, keyspace=part.name) as client:
+            calls_of(client).metadata = (*calls_of(client).metadata, (COPIER, "1"))
             file = BboltFile(path)
             for count in put_all(client, (pair for pair in self._confirmed(newest_pairs(file)) if not pair.lease)):
                 progress.advance(count)

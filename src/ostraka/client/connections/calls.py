@@ -145,7 +145,7 @@ class Calls:
         """
         self.endpoints: Final = endpoints
         self.login: Final = login
-        self.metadata: Final = (("ostraka-keyspace", keyspace),) if keyspace else ()  # For all calls and streams.
+        self.metadata: Metadata = (("ostraka-keyspace", keyspace),) if keyspace else ()  # For all calls and streams.
         self.is_sharded: Final = keyspace not in ("", "default")
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
         self.timeout: Final = _positive(timeout)

@@ -1,6 +1,7 @@
 """The catalog: the rows of the default group that data nodes need.
 
 These are the members, nodes, keyspaces, placements, buckets, alarms, users, roles and tokens, and the command version.
+It also shows an unfinished restore.
 """
 
 from __future__ import annotations
@@ -10,12 +11,13 @@ from typing import Final
 import msgspec
 
 from ostraka.database.access.users import Token
+from ostraka.database.mirror.actions import MIRROR_KEY, MirrorState
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.model.machine import Table
 
 TOKEN_PREFIX: Final = b"ut"
 
-_RANGES: Final = ((b"m", b"o"), (b"u", b"v"), (b"z", b"zh"), (b"zi", b"{"))
+_RANGES: Final = ((b"m", b"o"), (MIRROR_KEY, MIRROR_KEY + b"\0"), (b"u", b"v"), (b"z", b"zh"), (b"zi", b"{"))
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_token: Final = msgspec.msgpack.Decoder(Token).decode
 
@@ -40,6 +42,8 @@ def _copied(key: bytes, row: bytes) -> bytes:
     if key == STATE_KEY:
         state = decode_state(row)
         return _encode(DatabaseState(cluster_version=state.cluster_version, full_members=state.full_members))
+    if key == MIRROR_KEY:
+        return _encode(MirrorState(restores=msgspec.msgpack.decode(row, type=MirrorState).restores))
     if key.startswith(TOKEN_PREFIX):
         return _encode(msgspec.structs.replace(_decode_token(row), deadline=0))
     return row

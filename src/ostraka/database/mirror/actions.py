@@ -14,6 +14,9 @@ from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue, LeaseId, Un
 MAX_ACTION_BYTES: Final = 256 << 20
 """Maximum size of an action, and so of one revision's changes. Each member decodes it at once."""
 
+MIRROR_KEY: Final = b"ps"
+"""The row with the `MirrorState`."""
+
 Number = Annotated[int, msgspec.Meta(ge=0, le=MAX_RAISED_REVISION)]
 
 

@@ -37,7 +37,6 @@ from ostraka.database.state import DatabaseState
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change, TableView
 
-_STATE_KEY: Final = b"ps"
 _PARTS: Final = b"pp"
 _PARTS_END: Final = b"pq"
 
@@ -87,7 +86,7 @@ def is_write(command: Command) -> bool:
 
 def stored_state(table: TableView) -> MirrorState:
     """The progress of the mirror that has this table."""
-    row = table.get(_STATE_KEY)
+    row = table.get(actions.MIRROR_KEY)
     return MirrorState() if row is None else msgspec.msgpack.decode(row, type=MirrorState)
 
 
@@ -123,7 +122,7 @@ class MirrorSteps:
                 state.stored_bytes = 0
                 for key, _ in self._table.scan(_PARTS, _PARTS_END):
                     self._table.delete(key)
-            self._table.put(_STATE_KEY, encode(state))
+            self._table.put(actions.MIRROR_KEY, encode(state))
         return done
 
     def _first_step(self, step: MirrorStep, now: ClusterTime) -> Executed | Failure:

@@ -71,6 +71,7 @@ class OpenKeyspace:
         self.rounds: Final[dict[bool, ReadRounds]] = {}  # At True, those of the reads that need no fresh snapshot.
         self._is_tidying = False
         self.is_deleted = False
+        self.may_be_restoring = True  # A restore creates its keyspaces. So once this is False, it stays so.
         self.load = RangeLoad()
         self.on_deleted: Final[list[Callable[[], None]]] = []
         for group in groups.values():

@@ -10,8 +10,10 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.api.services import COPIER, KEYSPACE, METHODS
 from ostraka.database.commands import ListKeyspaces
+from ostraka.database.mirror.actions import ReadMirror
+from ostraka.database.mirror.steps import RESTORING
 from ostraka.model.consistency import (
     CONSISTENCY,
     MAX_STALENESS,
@@ -93,6 +95,16 @@ def find_keyspace(member: Member, name: str) -> OpenKeyspace | Refusal:
         f"ostraka: there is no sharded keyspace {shown!r}: {there}; `ostraka keyspace create NAME --sharded` creates "
         "one; nothing was done",
     )
+
+
+def restore_refusal(rpc: Rpc) -> Refusal | None:
+    """The refusal of a call on a sharded keyspace while `ostraka backup restore` fills the cluster."""
+    mirror = rpc.member.query(ReadMirror())
+    if mirror is None:
+        return SERVER_STOPPED
+    rpc.sharded.may_be_restoring = mirror.restores
+    is_refused = mirror.restores and COPIER not in rpc.call.head.metadata
+    return (RESTORING.code, RESTORING.message) if is_refused else None
 
 
 def has_levels(rpc: Rpc) -> bool:

@@ -33,6 +33,7 @@ from ostraka.server.rpc.options import (
     keyspace_named_by,
     level_of,
     not_sharded,
+    restore_refusal,
 )
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps
@@ -138,7 +139,9 @@ class Pipeline:
             return self._guard.refusal(call, message, is_current)
         found = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
         rpc.keyspace = None if isinstance(found, tuple) else found
-        return found if isinstance(found, tuple) else None
+        if isinstance(found, tuple):
+            return found
+        return restore_refusal(rpc) if found.may_be_restoring else None
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:
         """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""

@@ -126,6 +126,7 @@ soak: install
 	$(BIN)/python -m tests.sharding.protocol_model mutants
 	OSTRAKA_SEEDS=20000 $(BIN)/pytest -n 2 --timeout 7200 tests/simulation tests/consensus tests/sharding tests/buckets
 	OSTRAKA_TEST_SHARDED=1 $(BIN)/pytest $(patsubst %,tests/client/test_%.py,lease locks recipes saga) \
+		$(patsubst %,tests/differential/test_%_against_etcd.py,auth watches) \
 		-k "not etcdctl and not another_process"
 	OSTRAKA_TEST_CONSENSUS=multipaxos $(BIN)/pytest -n 2 tests/process tests/client tests/server tests/cli tests/differential
 	OSTRAKA_TEST_CONSENSUS=pbft $(BIN)/pytest -n 2 tests/process tests/client tests/server tests/cli tests/differential

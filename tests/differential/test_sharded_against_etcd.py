@@ -25,40 +25,26 @@ pytestmark = pytest.mark.process
 SHARDED = ((KEYSPACE, "sharded"),)
 
 
-class WithoutGaps(Comparison):
-    """Translates the revisions in our requests and replies."""
+class Gaps:
+    """Translates between our revisions and those of etcd."""
 
-    def __init__(self, *arguments):
-        super().__init__(*arguments)
+    def __init__(self):
         self.changes = [1]  # Our revisions with changes, after that of the empty keyspace.
-        for connection in self.sides[OURS].connections:
-            connection.metadata = SHARDED
 
-    def message(self, ask, side):
-        return (Ask(ask.path, self.with_gaps(rendered(ask.spec, side))) if side == OURS else ask).message(side)
+    def note(self, revision):
+        if revision not in self.changes:
+            insort(self.changes, revision)
 
     def with_gaps(self, spec, name=""):
         if isinstance(spec, dict):
             return {field: self.with_gaps(value, field) for field, value in spec.items()}
         if isinstance(spec, list):
             return [self.with_gaps(each) for each in spec]
+        if name == "start_revision" and spec == len(self.changes) + 1:
+            return self.changes[-1] + 1
         if name.endswith("revision") and spec > 0:
             return self.changes[spec - 1] if spec <= len(self.changes) else FUTURE_REVISIONS
         return spec
-
-    def exchange(self, asks):
-        outcomes = super().exchange(asks)
-        for (_, ask), both in zip(asks, outcomes, strict=True):
-            if not both[OURS].status:
-                ours, theirs = [METHODS[ask.path].response.FromString(each.body) for each in both]
-                if changed(ours) or (ask.path == REVOKE and theirs.header.revision > self.revision):
-                    insort(self.changes, ours.header.revision)
-        return outcomes
-
-    def replies(self, ask, both):
-        found = super().replies(ask, both)
-        self.close_gaps(found[OURS])
-        return found
 
     def close_gaps(self, reply):
         for descriptor, value in reply.ListFields():
@@ -69,6 +55,33 @@ class WithoutGaps(Comparison):
             elif descriptor.message_type is not None:
                 for each in value if descriptor.is_repeated else (value,):
                     self.close_gaps(each)
+
+
+class WithoutGaps(Comparison):
+    """Translates the revisions in our requests and replies."""
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.gaps = Gaps()
+        for connection in self.sides[OURS].connections:
+            connection.metadata = SHARDED
+
+    def message(self, ask, side):
+        return (Ask(ask.path, self.gaps.with_gaps(rendered(ask.spec, side))) if side == OURS else ask).message(side)
+
+    def exchange(self, asks):
+        outcomes = super().exchange(asks)
+        for (_, ask), both in zip(asks, outcomes, strict=True):
+            if not both[OURS].status:
+                ours, theirs = [METHODS[ask.path].response.FromString(each.body) for each in both]
+                if changed(ours) or (ask.path == REVOKE and theirs.header.revision > self.revision):
+                    insort(self.gaps.changes, ours.header.revision)
+        return outcomes
+
+    def replies(self, ask, both):
+        found = super().replies(ask, both)
+        self.gaps.close_gaps(found[OURS])
+        return found
 
 
 @pytest.mark.timeout(60 + REQUESTS // 100)

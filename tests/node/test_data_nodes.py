@@ -7,6 +7,7 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster import catalog
+from ostraka.database.mirror import actions
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP
@@ -62,6 +63,13 @@ def test_a_node_gets_the_changes_that_it_has_missed(cluster, monkeypatch, rememb
     node = cluster.start(7, down.disk.files, down.store)
     assert users(node) == ["old"], "the copy is durable"
     cluster.until(lambda: users(node) == ["a", "b"])
+
+
+def test_a_node_learns_when_a_restore_begins_and_ends(cluster):
+    for number, action in enumerate((actions.Claim(5, 1, restores=True), actions.Restored(100))):
+        assert cluster.do(c.MirrorStep(9, number, c.encode(action))) == c.Done()
+        cluster.wait(1)
+        assert cluster.nodes[7].default.query(actions.ReadMirror()).restores == (number == 0)
 
 
 def test_the_errors_of_proposals_are_truthful(cluster):

@@ -4,6 +4,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.backup.contents import lease_ttls, newest_pairs, open_backup
+from ostraka.backup.recovery.survivors import Survivor
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from tests.conftest import CONSENSUS
@@ -16,7 +17,7 @@ def saved_pairs(path):
 
 
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT has no sharded keyspaces")
-def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp_path, capsys):
+def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp_path, capsys, monkeypatch):
     cluster = start(1)
     (member,), first, second = cluster.nodes, cluster.add_data_node(), cluster.add_data_node()
     cluster.await_ready()
@@ -48,3 +49,10 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp
     assert main(["recover", str(member.data), "--save-keyspaces", str(tmp_path / "some")]) == 1
     assert "its replicas were on d1" in capsys.readouterr().out and not (tmp_path / "some/orders.db").exists()
     assert main(["recover", str(first.data)]) != 0 and "add the --data-dir of a member" in capsys.readouterr().err
+
+    for name in ("state_of", "runs_of"):  # In place of the ledger, they read a group that never existed.
+        read = getattr(Survivor, name)
+        monkeypatch.setattr(Survivor, name, lambda self, group, read=read: read(self, 99 if group == 2 else group))
+    assert main(["recover", str(first.data), str(member.data), "--save-keyspaces", str(tmp_path / "rest")]) == 1
+    assert "LEDGER IS LOST" in capsys.readouterr().out
+    assert saved_pairs(tmp_path / "rest/orders.partial.db").keys() == {key for key in PAIRS if key >= b"h"}

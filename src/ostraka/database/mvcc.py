@@ -354,22 +354,6 @@ def history(table: TableView, first: int) -> Iterator[KeyValue]:
         yield decode_pair(row)
 
 
-def read_history(
-    table: TableView, first_revision: int, max_changes: int, max_bytes: int
-) -> tuple[list[KeyValue], int | None]:
-    """Read changes from this revision on, in whole revisions, until one of the limits is reached.
-
-    Returns also the last revision read, or None if no changes remain.
-    """
-    pairs: list[KeyValue] = []
-    for pair in history(table, first_revision):
-        if (len(pairs) >= max_changes or max_bytes <= 0) and pair.mod_revision != pairs[-1].mod_revision:
-            return pairs, pairs[-1].mod_revision
-        max_bytes -= len(pair.key) + len(pair.value)
-        pairs.append(pair)
-    return pairs, None
-
-
 def current_rows(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
     """The current rows of the keys in a range, in the order of keys."""
     if not range_end:

@@ -820,7 +820,7 @@ class ReadVersions(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadOlderVersions(msgspec.Struct, frozen=True, gc=False):
-    """Read the versions before a change id, the newest first. Answer: `VersionPage`; None if the group lacks a range."""
+    """Read the versions before a change id, the newest first. Answer: `VersionPage`; None if a range is missing."""
 
     ranges: tuple[KeyRange, ...]  # In their order.
     position: bytes

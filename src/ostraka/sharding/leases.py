@@ -4,7 +4,7 @@ A lease ends in two steps. First, the ledger records that it is *ending*, and co
 can be listed. Then one transaction deletes them in all groups, and removes the lease. If the node of the first step
 dies, the ledger's leader does the second one.
 
-A transaction has a limited size, so a lease has one, too. The ledger adds up its puts, and refuses them above the limit.
+A transaction has a limited size, so a lease has one, too. The ledger adds up its puts, and refuses them above a limit.
 Then a coordinator counts the keys that the lease really has, and corrects the sum.
 
 Evidence: tests/sharding/test_leases.py. Reasons: docs/decisions/0032-the-ledger-holds-leases-and-sessions.md.

@@ -78,18 +78,18 @@ class ChangeFeed:
         self._waiting_bytes = 0
         self._unobserved: Timestamp = 0  # Changes up to this revision may be missing in `_waiting`.
         self._turn_is_due = False
-        self._observers: Final = dict.fromkeys(keyspace.data, self._applied)
-        for number, observer in self._observers.items():
-            groups[number].observers.append(observer)
-            groups[number].on_installed.append(self._installed)
+        self._is_closed = False
+        for group in self._data.values():
+            group.observers.append(self._applied)
+            group.on_installed.append(self._installed)
         self._installed()
 
     def close(self) -> None:
         """Observe the groups no more, and publish nothing."""
-        for number, observer in self._observers.items():
-            self._data[number].observers.remove(observer)
-            self._data[number].on_installed.remove(self._installed)
-        self._observers.clear()
+        self._is_closed = True
+        for group in self._data.values():
+            group.observers.remove(self._applied)
+            group.on_installed.remove(self._installed)
 
     def read_history(self, first: Timestamp, max_changes: int, max_bytes: int) -> HistoryPage | None:
         """The next changes from this revision on. None: this node does not have all of them yet, after a move."""
@@ -162,7 +162,7 @@ class ChangeFeed:
     def advance(self) -> None:
         """Publish the changes up to the last revision up to which all of them are known."""
         self._turn_is_due = False
-        if not self._observers:
+        if self._is_closed:
             return
         before, awaited, complete = self.revision, self._snapshot, self._complete_revision()
         if awaited is not None and self._snapshot is None:  # The ledger may be ahead, and get no more entries.

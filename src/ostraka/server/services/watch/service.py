@@ -318,7 +318,7 @@ class WatchStream:
 
     def _refuse(self, reason: str) -> None:
         """Answer that the watch was created and canceled at once, as etcd does."""
-        self._send(refused_watch(self._member.packer.header(self._watchers.revision), reason))
+        self._send(refused_watch(self._member.packer.header(self._service.newest_revision), reason))
 
     def _cancel(self, number: int) -> None:
         watch = self.watches.get(number)

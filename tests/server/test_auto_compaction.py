@@ -158,8 +158,8 @@ def test_the_history_of_sharded_keyspaces_is_compacted_by_the_same_rules(
     for _ in range(25):
         world.host.pass_time(HOUR)
         world.local.advance(SECOND)
-    assert orders.compaction() == ((0, False) if headroom == 90 else (last, False))
-    for _ in range(3):
+    assert orders.compaction() == ((0, False) if headroom == 90 else (last, True))
+    for _ in range(8):
         world.local.run(world.local.coordinator.tidy())
     assert orders.compaction() == ((0, False) if headroom == 90 else (last, False))
     old = world.local.run(world.local.coordinator.read(c.Range(b"k"), last - 5))

@@ -20,6 +20,7 @@ import pytest
 
 from ostraka.api.services import METHODS
 from ostraka.harness.cluster import SERVE, Cluster
+from ostraka.server.rpc.options import SHARDED_METHODS
 from tests.client.conftest import IS_SHARDED, create_keyspace
 from tests.conftest import CONSENSUS
 
@@ -41,6 +42,8 @@ ROLES = {
     "all": ((READWRITE, b"\0", b"\0"),),
 }
 USERS = {"root": ("root",), "ann": ("first", "second"), "ben": ("first", "open"), "eve": ("all",), "tom": ()}
+STRANGERS = {"": "user name is empty", "no token": "invalid auth token", "tom": "permission denied"}
+"""A sharded keyspace hides from these callers. So it refuses their whole call, even if etcd needs no permission."""
 RANGES = (
     (b"a", b""),
     (b"a", b"e"),
@@ -73,7 +76,7 @@ class Server:
 
     def __init__(self, endpoint: str, metadata=()) -> None:
         self.metadata = metadata
-        self.revision = 0  # That of the last reply of the KV service.
+        self.revision = 0  # That of the last reply about keys.
         self.channel = grpc.insecure_channel(endpoint)
         self.tokens: dict[str, str] = {}
 
@@ -96,7 +99,7 @@ class Server:
                 reply = unary(ask, metadata=metadata, timeout=TIMEOUT_SECONDS)
         except grpc.RpcError as error:
             return None, f"{error.code()} {error.details()}"
-        if path.startswith(KV):
+        if path.startswith((KV, LOCK)):
             self.revision = reply.header.revision
         reply.ClearField("header")
         if path == f"{LEASE}LeaseLeases":  # etcd makes leases of its own for the calls of the Election service.
@@ -258,11 +261,10 @@ OTHERS: tuple[tuple[str, dict[str, Any]], ...] = (
 def test_users_see_and_change_the_same_as_with_etcd(pair):
     make_users(pair)
     for user in ("", "no token", *USERS):
-        for key, end in RANGES:
-            for path, fields in requests_for(key, end):
-                pair.call(path, user, **fields)
-        for path, fields in OTHERS:
-            if not (is_old() and path in CHANGED_SINCE_35):
+        for path, fields in (*[each for keys in RANGES for each in requests_for(*keys)], *OTHERS):
+            if IS_SHARDED and user in STRANGERS and path in SHARDED_METHODS and not (path.startswith(KV) and fields):
+                assert pair.ours.call(path, user, **fields).endswith(STRANGERS[user])
+            elif not (is_old() and path in CHANGED_SINCE_35):
                 pair.call(path, user, **fields)
     pair.call(f"{AUTH}Authenticate", name="ann", password="wrong")
     pair.call(f"{AUTH}Authenticate", name="nobody", password="p")

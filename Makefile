@@ -117,6 +117,9 @@ soak: install
 	$(BIN)/python -m tests.soak.sharded_leases
 	$(MAKE) compiled
 	$(COMPILED)/bin/python -m tests.soak.requests --minutes 30
+	for engine in raft multipaxos; do for workload in sharded sharded-leases buckets mix registers transactions levels \
+		locks watches permissions bank set counter queue list-append; do $(COMPILED)/bin/ostraka simulate --engine $$engine \
+		--workload $$workload --data-nodes 3 --zones 3 --seed 10000 --seeds 200 || exit 1; done; done
 	$(BIN)/python -m tests.soak.patroni
 	$(BIN)/python -m tests.soak.mirror
 	$(BIN)/python -m tests.soak.sharded_kubernetes

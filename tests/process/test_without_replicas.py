@@ -1,4 +1,4 @@
-"""A keyspace with one replica of each group on three processes: watches, backups and `recover`."""
+"""A keyspace with one replica of each group on three processes: watches, hashes, backups and `recover`."""
 
 import pytest
 
@@ -29,6 +29,10 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp
                 writer.put(key, value)
             assert [next(watch).key for _ in PAIRS] == list(PAIRS)
         assert {key: reader.get(key).value for key in PAIRS} == PAIRS
+        hashing = "/etcdserverpb.Maintenance/HashKV", etcd.HashKVRequest()
+        assert reader.call(*hashing).hash == writer.call(*hashing).hash != 0
+        shown = reader.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name="orders"))
+        assert len({each.group for each in shown.ranges}) == len(shown.groups) == 3, "the dashboard shows this"
         writer.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=-7, TTL=600))
     assert (
         main(["snapshot", "save", str(tmp_path / "o.db"), "--keyspace", "orders", "--endpoints", first.endpoint]) == 0

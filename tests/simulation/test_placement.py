@@ -13,4 +13,4 @@ def test_all_replicas_are_restored_and_all_movement_ends(consensus):
     sizes = {"nodes": 3, "data_nodes": 3, "zones": 3, "clients": 1, "calls": 30}
     world = World(10_012, consensus=consensus, workload="sharded", faults=[NodeChanges], **sizes)
     world.run()
-    assert world.destroyed and world.counts["an added replica"]
+    assert world.counts["a zone lost for good"] and world.counts["a member added"] and world.counts["an added replica"]

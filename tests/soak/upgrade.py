@@ -2,7 +2,8 @@
 
 All versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
-or if the members' hashes differ. Command: `python -m tests.soak.upgrade`.
+or if the members' hashes differ. After the upgrade, the old keyspace and the old bucket move to new data nodes, under the
+same load. Command: `python -m tests.soak.upgrade`.
 """
 
 from __future__ import annotations
@@ -141,6 +142,24 @@ def losses(endpoints: list[str], written: dict[DefaultKeyspace, list[str]]) -> l
     return problems + ["the members have different hashes"] * (len(hashes) > 1)
 
 
+def move_to_data_nodes(cluster: Cluster) -> None:
+    """Give the old keyspace a number of replicas, and move all replicas of two members to new data nodes."""
+    options = ["--endpoints", cluster.endpoints[0], "--timeout", "30"]
+    cluster.await_ready(nodes=[cluster.add_data_node() for _ in cluster.nodes[1:]])
+    assert ostraka(["keyspace", "update", ShardedKeyspace.keyspace, "--replicas", "3", *options]) == 0
+    with Client(cluster.endpoints) as client:
+        listed = partial(client.call, "/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
+        deadline = time.monotonic() + RETRY_TIMEOUT
+        while not all(each.stores_buckets for each in listed().nodes):
+            assert time.monotonic() < deadline, "the data nodes have not joined the ring"
+            time.sleep(PAUSE)
+        for member in cluster.nodes[1:]:
+            assert ostraka(["node", "drain", member.name, *options]) == 0
+        now = listed()
+    holders = {each.name for each in now.nodes if each.replicas or each.stores_buckets}
+    assert now.groups and holders == {each.name for each in (cluster.nodes[0], *cluster.data_nodes)}, now
+
+
 def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
     """Upgrade a cluster of this release and consensus. Returns the problems."""
     size = 4 if consensus == "pbft" else 3
@@ -159,6 +178,8 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
                     new.launch(after)
                     new.await_ready()
                 time.sleep(PAUSE)
+                if has_all:
+                    move_to_data_nodes(new)
             finally:
                 writers.stop()
             return report(f"{release}, {consensus}", writers)

@@ -2,8 +2,9 @@
 
     python -m tests.soak.zones [--seconds 300] [--consensus multipaxos] [--seed N]
 
-Three new nodes replace the zone. The run fails unless each group gets a replica on one of them, every read of the
-accounts has the same sum, the history of the lists is strictly serializable, and no process ends by itself.
+Two new data nodes and a new member replace the zone. The run fails unless each group, also the default one, gets a
+replica on one of them, every read of the accounts has the same sum, the history of the lists is strictly serializable,
+and no process ends by itself.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from ostraka.checkers.isolation import Level
 from ostraka.checkers.lists import check_list_append
 from ostraka.client import Client
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
+from ostraka.harness.cluster import MemberProcess, choose_addresses
 from ostraka.harness.proxies import Proxied
 
 KEYSPACE, GROUPS, ZONES, NEW_ZONE = "soak", 6, ("a", "b", "c"), "d"
@@ -133,6 +135,18 @@ def inject_faults(cluster, dice, seconds):
             return
 
 
+def replace_member(cluster, lost):
+    new = MemberProcess("successor", choose_addresses(1)[0], cluster.directory)
+    new.zone = NEW_ZONE
+    with Client(cluster.endpoints[0], timeout=60) as client:
+        (lost_id,) = [each.id for each in client.members() if each.name == lost.name]
+        client.call("/etcdserverpb.Cluster/MemberRemove", etcd.MemberRemoveRequest(ID=lost_id))
+        client.call("/etcdserverpb.Cluster/MemberAdd", etcd.MemberAddRequest(peerURLs=[new.peer_url]))
+    cluster.nodes[cluster.nodes.index(lost)] = new
+    cluster.launch(new, ["--initial-cluster-state", "existing"])
+    cluster.await_ready(TIMEOUT, [new])
+
+
 def replace_zone(cluster, client, load):
     lost = [each for each in cluster.all_nodes if each.zone == ZONES[-1]]
     print("lost for good:", *[each.name for each in lost], flush=True)
@@ -140,7 +154,9 @@ def replace_zone(cluster, client, load):
         each.kill()
         shutil.rmtree(each.data)
     before = load.counts["transfer"]
-    cluster.await_ready(TIMEOUT, [cluster.add_data_node(NEW_ZONE) for _ in lost])
+    cluster.await_ready(TIMEOUT, [cluster.add_data_node(NEW_ZONE) for _ in lost[1:]])
+    await_placement(client, (*ZONES[:-1], NEW_ZONE))  # This needs no command.
+    replace_member(cluster, lost[0])
     await_placement(client, (*ZONES[:-1], NEW_ZONE))
     assert load.counts["transfer"] > before, "nothing was committed without the zone"
     cluster.check([each for each in cluster.all_nodes if each not in lost])
@@ -171,7 +187,9 @@ def soak(cluster, dice, seconds):
         if each.zone == ZONES[0]:
             each.kill()
     load.check(cluster.data_nodes[-1])
-    assert not [each.name for each in cluster.all_nodes if "Traceback" in each.log.read_text()]
+    with Client(cluster.endpoints[-1], timeout=60) as client:
+        assert client.get("absent") is None, "the default group has a quorum with the new member"
+    assert not [each.name for each in cluster.directory.glob("*.log") if "Traceback" in each.read_text()]
     print("all checks pass:", dict(load.counts))
 
 

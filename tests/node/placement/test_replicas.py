@@ -11,6 +11,7 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems
+from ostraka.node.durable_log import MAX_SEGMENTS
 from ostraka.node.snapshots import group_snapshots
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.server.tasks.member_lifecycle import was_removed
@@ -164,6 +165,38 @@ def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch
         cluster.do(c.Put(b"k", bytes(1000)))
     cluster.wait(3)
     assert not cluster.nodes[3].host.log.wal.holders(3) and log_id not in cluster.nodes[4].host.log.wal.holders(3)
+
+
+@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda consensus: consensus.name)
+def test_a_group_without_a_quorum_keeps_no_old_segments_of_the_log(consensus, by_hand):
+    cluster = Five(consensus, Settings(tail=1, compact_every=1), flush_interval=SECOND, segment_size=2000)
+    absent = cluster.place(1, 4).kill(4)
+    keyspace = cluster.nodes[1].keyspaces.get("orders")
+    keyspace.run(keyspace.coordinator.execute(c.Put(b"k", b"undecided")), lambda result, error: None)
+    for _ in range(2 * MAX_SEGMENTS):
+        cluster.do(c.Put(b"k", bytes(2000)))
+    cluster.wait(3)
+    assert len([name for name in cluster.nodes[1].disk.files if name.startswith("wal-")]) <= MAX_SEGMENTS + 2
+    cluster.restart(1)
+    cluster.revive(absent)
+    cluster.settle()
+    assert cluster.get(1, b"k") == b"undecided"
+
+
+def test_only_the_catalog_creates_a_replica(by_hand, monkeypatch):
+    cluster, send, arrived = Five().place(1, 2, 3), Network.send, []
+
+    def send_no_catalog(network, to, frame, *channel):
+        if to != 4 or wire.decode_frame(frame).group == GROUP:
+            arrived.append(to)
+            send(network, to, frame, *channel)
+
+    monkeypatch.setattr(Network, "send", send_no_catalog)
+    cluster.begin(1, 2, 4)
+    cluster.wait(3)
+    assert 4 in arrived and 4 not in cluster.holders()
+    monkeypatch.setattr(Network, "send", send)
+    cluster.settle()
 
 
 def test_a_restart_moves_nothing_but_a_dead_node_is_replaced():

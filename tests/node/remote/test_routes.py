@@ -11,7 +11,18 @@ from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.sharding import balancing
-from ostraka.sharding.commands import Decide, HasLocks, Prepare, ReadKeys, ReadOutcomes, Resolve, Split, TxnId, Write
+from ostraka.sharding.commands import (
+    Decide,
+    HasLocks,
+    ListPrepared,
+    Prepare,
+    ReadKeys,
+    ReadOutcomes,
+    Resolve,
+    Split,
+    TxnId,
+    Write,
+)
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
 from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
 from ostraka.sharding.remote_steps import ANSWER_TYPES, Action, decode_result
@@ -51,6 +62,15 @@ def test_a_node_without_replicas_reads_writes_and_compacts(cluster):
     assert [each.key for each in cluster.run(5, coordinator.read(c.Range(b"\0", b"\0"))).kvs] == [b"x", b"y"]
     cluster.run(5, coordinator.compact(done.revision))
     assert "compacted" in cluster.run(5, coordinator.read(c.Range(b"x"), done.revision - 1)).message
+
+
+def test_the_leader_of_the_ledger_cleans_up_a_group_on_other_nodes(cluster):
+    prepared = cluster.run(5, step(LOCK))
+    cluster.run(5, step(Propose(LEDGER, Decide(TXN, ((MIDDLE, prepared.index),)))))
+    replica = cluster.at(2).groups[MIDDLE]
+    assert replica.query(ListPrepared()) and MIDDLE not in cluster.at(1).groups
+    cluster.until(lambda: not replica.query(ListPrepared()))
+    assert cluster.get(5, b"k") == b"locked"
 
 
 def test_a_lagging_replica_waits_for_what_the_node_has_seen(cluster):

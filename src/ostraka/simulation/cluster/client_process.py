@@ -22,16 +22,23 @@ TURN_TIME: Final[Duration] = 20 * MICROSECOND  # The duration of each turn of a 
 MAX_LAST_TURNS: Final = 100  # Turns in which the tasks of an abandoned process can end.
 
 
+class ClientEnd(Protocol):
+    """The other end of a member's connection: a client, or a data node that forwards for one."""
+
+    def receive(self, data: bytes) -> None: ...
+    def closed_by_member(self, reason: str) -> None: ...
+
+
 class Service(Protocol):
     """The port for clients of one process of a member."""
 
-    def opened(self, connection: Connection) -> None:
+    def opened(self, connection: ClientEnd) -> None:
         """A client has connected."""
 
-    def received(self, connection: Connection, data: bytes) -> None:
+    def received(self, connection: ClientEnd, data: bytes) -> None:
         """Data have arrived from a client."""
 
-    def lost(self, connection: Connection) -> None:
+    def lost(self, connection: ClientEnd) -> None:
         """A client has closed its connection, or has died."""
 
 

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.database.cluster import catalog
-from ostraka.database.commands import VERSION_12, AddNode, FindNode, ReadStatus, TokenRenew, encode
+from ostraka.database.commands import VERSION_12, AddNode, FindNode, ListNodes, ReadStatus, TokenRenew, encode
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.requests import Request
@@ -46,9 +46,18 @@ class DataNodes:
         group = self._world.members[node].group
         return group is not None and group.query(FindNode(node)) is not None
 
+    def are_registered(self) -> bool:
+        """True without data nodes, or if all nodes know each other's zones. New data is then spread over all."""
+        members = self._world.members
+        zones = {node: members[node].zone for node in self._world.all_nodes}
+        return not self.ids or all(
+            group is not None and {each.id: each.zone for each in group.query(ListNodes())} == zones
+            for group in [members[node].group for node in zones]
+        )
+
     def applied(self, group: Group) -> None:
         """Remember the catalog of a member that has executed an entry."""
-        if self.ids and group.applied not in self._catalogs:
+        if (self.ids or self._catalogs) and group.applied not in self._catalogs:
             self._catalogs[group.applied] = catalog.rows(group.table)
 
     def check_copy(self, node: NodeId, group: Group) -> None:

@@ -106,6 +106,10 @@ class SimulatedNetwork:
         for link in healed:
             self._connect(link)
 
+    def is_cut(self, one: NodeId, other: NodeId) -> bool:
+        """True if any direction between these nodes is cut."""
+        return (one, other) in self._cut or (other, one) in self._cut
+
     def break_link(self, link: Link, refused: bool = False, noticed: bool = True) -> None:
         """Break a connection. All frames in flight are lost.
 

@@ -28,18 +28,20 @@ from ostraka.simulation.cluster.member import ClusterConfig, SimulatedMember, pe
 from ostraka.simulation.cluster.network import SimulatedNetwork
 from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
 from ostraka.simulation.faults.fault_plan import (
+    MIX_FAULTS,
     PlannedFault,
     as_planned,
     create_faults,
     draw_faults,
+    draw_with_data_nodes,
     drawable_faults,
     min_nodes,
 )
 from ostraka.simulation.faults.faults import Drift, Fault, MemberChanges
 from ostraka.simulation.faults.interventions import begin_interventions
 from ostraka.simulation.faults.member_churn import MemberChurn
-from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.recoverability import DamageLimits
+from ostraka.simulation.faults.replica_moves import ReplicaMoves
 from ostraka.simulation.judges.judge import Judge
 from ostraka.simulation.judges.rules import rule_of, violated_rule
 from ostraka.simulation.tools.scenario import MINUTE, Scenario
@@ -137,6 +139,7 @@ class World:
         self.nodes: Final[list[NodeId]] = list(config.members.voters)  # Ids of all members except traitors.
         self.data_nodes: Final = DataNodes(self)
         self.destroyed: Final[set[NodeId]] = set()  # Ids of nodes whose disks are lost.
+        self.replaced_nodes: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
         self.traitors: Final[set[NodeId]] = set()  # Ids of Byzantine nodes and their twins: see `traitors`.
         self.judge: Final[Judge] = Judge(self, consensus.name)
         self._config: Final = config
@@ -165,14 +168,16 @@ class World:
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
         is_placed = self.scenario.data_nodes or getattr(self.workload, "places_replicas", False)
-        copies = min(copies, 3) if is_placed else copies  # A group of a keyspace has three replicas.
-        return DamageLimits(copies if self.consensus.can_recover_log and not changes else 0)
+        copies = copies if self.consensus.can_recover_log and not changes else 0
+        return DamageLimits(min(copies, 3) if is_placed else copies, copies)  # A placed group has three replicas.
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
         kinds = drawable_faults(self.consensus, nodes, self.seed)
-        drawn = draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
-        return [*drawn, PlannedFault(NodeChanges)] if self.scenario.data_nodes else drawn
+        if self.scenario.data_nodes:
+            further = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
+            return draw_with_data_nodes(self.dice, (*kinds, *further))
+        return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
 
     @property
     def all_nodes(self) -> list[NodeId]:
@@ -180,8 +185,13 @@ class World:
         return self.nodes + self.data_nodes.ids
 
     @property
+    def living_nodes(self) -> list[NodeId]:
+        """All nodes that have their disks."""
+        return [each for each in self.all_nodes if each not in self.destroyed]
+
+    @property
     def serving_nodes(self) -> list[NodeId]:
-        """The nodes that the workload's clients call. Data nodes don't have the default keyspace."""
+        """The nodes that the workload's clients call. Only calls of the Python client can be forwarded."""
         return self.all_nodes if getattr(self.workload, "uses_data_nodes", False) else self.nodes
 
     def dice(self, concern: str) -> Random:
@@ -430,6 +440,7 @@ class World:
         for node in self.all_nodes:
             self.at(self.now, partial(self.boot, node))
         self.workload.served.clear()
+        self.wait_until(lambda: not self.replaced_nodes, "lost nodes were replaced")
         self.wait_until(self._removed_members_ended, "removed nodes have ended")
         self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
         self.wait_until(

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.commands import ListMembers
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Epoch, GroupId, Index, NodeId, roll
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Dice, Epoch, GroupId, Index, NodeId, roll
+from ostraka.node.catalog import follower
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.simulation.faults.recoverability import (
     Damage,
@@ -145,7 +147,7 @@ class LostDisks(RecurringFault):
         damaged = world.damage_limits.damaged
         if self.ended or not times or node in damaged or Damage.TABLE in damaged.values():
             return
-        if any(world.members[each].has_lost_its_disk for each in world.nodes):
+        if world.damage_limits.allows_none or any(world.members[each].has_lost_its_disk for each in world.nodes):
             return
         groups = [world.members[other].group for other in world.nodes if other != node]
         registered = sum(group is not None and group.flushed >= index for group in groups)
@@ -181,7 +183,7 @@ class OlderDisks(RecurringFault):
 
     def inject(self, world: World) -> None:
         limits = world.damage_limits
-        allowed = [node for node in world.nodes if limits.allows(node, Damage.OLDER)]
+        allowed = [node for node in world.all_nodes if limits.allows(node, Damage.OLDER)]
         if not allowed or any(world.members[each].has_lost_its_disk for each in world.nodes):
             return
         node = next((each for each in allowed if each in self._images), 0) or self._pick(allowed)
@@ -194,10 +196,9 @@ class OlderDisks(RecurringFault):
     def _restore_when_safe(self, world: World, node: NodeId, times: int) -> None:
         if self.ended or not times or not world.damage_limits.allows(node, Damage.OLDER):
             return
-        first, *others = [_progress(world.members[each].host) for each in world.nodes]
         host = world.members[node].host
         leads = host is not None and any(each.role == "leader" for each in host.groups.values())
-        if first is None or leads or any(each != first for each in others):
+        if leads or not _are_level(world):
             world.at(world.now + 10 * MILLISECOND, partial(self._restore_when_safe, world, node, times - 1))
             return
         world.counts["a disk from an older copy"] += 1
@@ -208,12 +209,24 @@ class OlderDisks(RecurringFault):
         world.members[node].restore(self._images[node])
 
 
+def _are_level(world: World) -> bool:
+    """True if all nodes run, no replica moves, and the replicas of each group have the same epoch and entries."""
+    found = [_progress(world.members[each].host) for each in world.all_nodes]
+    if not world.scenario.data_nodes:
+        return found[0] is not None and all(each == found[0] for each in found)
+    placed = world.judge.placement.newest.groups
+    expected = {DEFAULT_GROUP: len(world.nodes)} | {group: len(each.nodes) for group, each in placed.items()}
+    copies = Counter(state for each in found for state in each or ())
+    is_level = sorted((state[0], count) for state, count in copies.items()) == sorted(expected.items())
+    return is_level and None not in found and not any(each.is_changing for each in placed.values())
+
+
 def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
     """The epoch and the last entry of each group. None: the member is down, or a group has work in progress."""
     statuses = {} if host is None else {number: group.status() for number, group in host.groups.items()}
     if not statuses or any(each.applied < each.last or not each.leader for each in statuses.values()):
         return None
-    return sorted((number, each.epoch, each.last) for number, each in statuses.items())
+    return sorted((number, each.epoch, each.last) for number, each in statuses.items() if each.role != follower.ROLE)
 
 
 def _is_registered(group: Group, node: NodeId) -> bool:

@@ -89,7 +89,7 @@ MIX_FAULTS: Final[tuple[type[Fault], ...]] = (
     faults.Outages,
     data_loss.OlderDisks,
 )
-"""Faults that only the workload `mix` draws."""
+"""Faults that only the workload `mix` draws, and those with keyspaces or buckets on data nodes."""
 
 CONNECTION_FAULTS: Final[tuple[type[Fault], ...]] = (
     link_faults.ClosedPorts,
@@ -136,6 +136,13 @@ def draw_faults(dice: Callable[[str], Dice], kinds: Sequence[type[Fault]]) -> li
     """Draw a random subset of these kinds of faults, and a strength for each. `dice` is `World.dice`."""
     drawn = [(kind, dice(f"whether {dice_name(kind)}")) for kind in kinds]
     return [PlannedFault(kind, 1 + roll(source, 3)) for kind, source in drawn if source.getrandbits(1)]
+
+
+def draw_with_data_nodes(dice: Callable[[str], Dice], kinds: Sequence[type[Fault]]) -> list[PlannedFault]:
+    """Draw faults beside `NodeChanges`. Most runs have only a few, since replicas move only while the cluster works."""
+    source = dice("faults with data nodes")
+    one_in = (1, 2, 4, 4)[roll(source, 4)]
+    return [*[each for each in draw_faults(dice, kinds) if roll(source, one_in) == 0], PlannedFault(NodeChanges)]
 
 
 def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:

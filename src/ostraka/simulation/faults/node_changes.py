@@ -2,79 +2,196 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ostraka.database.commands import ListNodes, NodeState, SetNodeState, encode
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
-from ostraka.model.placement import DEFAULT_REPLICAS
+from ostraka.buckets.placement import PARTITIONS, Placement
+from ostraka.buckets.ring_changes import drop
+from ostraka.database.commands import (
+    VERSION_12,
+    ChangeRing,
+    Command,
+    ListBuckets,
+    ListNodes,
+    NodeState,
+    ReadStatus,
+    SetNodeState,
+    encode,
+)
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.model.requests import Request
-from ostraka.simulation.faults.faults import MemberChanges, RecurringFault
+from ostraka.node.group import Group
+from ostraka.simulation.cluster.member import REPAIR_AFTER
+from ostraka.simulation.faults.faults import RecurringFault
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
-MAX_JOINED: Final = 2  # The number of data nodes by which the cluster may grow.
-ZONE_OUTAGE: Final[Duration] = (
-    3 * SECOND
-)  # Members of a lost zone return after this time. Their replicas are gone then.
+MAX_JOINED: Final = 1  # The number of data nodes by which the cluster may grow.
+OPERATOR_INTERVAL: Final[Duration] = 300 * MILLISECOND  # The time between two commands that replace a lost node.
 
 
 class NodeChanges(RecurringFault):
+    """All nodes that die are in one zone, since a new group may get a node whose death is not known yet."""
+
     name = "nodes join, drain and die"
-    mean_interval = 900 * MILLISECOND
+    mean_interval = 750 * MILLISECOND
+
+    def __init__(self, strength: int, dice: Dice) -> None:
+        super().__init__(strength, dice)
+        self._zone_place: Final = roll(dice, 1000)
+        self._zone_loss = 2 + roll(dice, 6)  # From this occurrence on, each tries to lose the zone. 0: it was lost.
+        self._had_outage = False
 
     def inject(self, world: World) -> None:
-        if not world.judge.placement.newest.groups:
+        catalog = _newest_catalog(world)
+        if catalog is None or catalog.query(ReadStatus()).cluster_version < VERSION_12:
             return
-        node = self._pick(world.all_nodes)
-        match roll(self._dice, 6):
-            case 0 if len(world.data_nodes.ids) < world.scenario.data_nodes + MAX_JOINED:
+        zones = sorted({each.zone for each in world.members.values()})
+        zone = [each for each in world.living_nodes if world.members[each].zone == zones[self._zone_place % len(zones)]]
+        data_nodes = [each for each in zone if each in world.data_nodes.ids]
+        if zone and zones[1:] and 0 < self._zone_loss <= self.occurrences:
+            self._lose_zone(world, catalog, zone)
+        match roll(self._dice, 5):
+            case 0 | 1 if len(world.data_nodes.ids) < world.scenario.data_nodes + MAX_JOINED:
                 world.counts["a data node that joined"] += 1
                 world.add_data_node()
-            case 1 if node in world.data_nodes.ids:
-                _lose(world, [node])
-            case 2:
-                zone = [each for each in world.all_nodes if world.members[each].zone == world.members[node].zone]
-                world.counts["a lost zone"] += _lose(world, zone)
+            case 2 if data_nodes:
+                world.counts["a data node lost for good"] += self._lose(world, catalog, [self._pick(data_nodes)])
             case _:
-                self._change_state(world, node)
+                self._change_state(world, catalog)
 
-    def _change_state(self, world: World, node: NodeId) -> None:
-        """Drain this node. If one drains already, remove that one, or let it take replicas again."""
-        leader = next((world.members[each] for each in world.nodes if world.leads(each)), None)
-        if leader is None or leader.group is None:
-            return
-        draining = [each for each in leader.group.query(ListNodes()) if each.state is NodeState.DRAINING]
-        command = SetNodeState(node, NodeState.DRAINING)
-        for each in draining[:1]:
-            is_used = any(each.id in group.nodes for group in world.judge.placement.newest.groups.values())
-            stays = each.is_member or is_used or roll(self._dice, 3) or not _are_spare(world, [each.id])
-            command = SetNodeState(each.id, NodeState.ACTIVE if stays else NodeState.REMOVED)
-        world.counts[f"a node that becomes {command.state.name.lower()}"] += 1
-        leader.post(partial(leader.group.propose, Request(encode(command)), lambda reply, error: None))
+    def _lose_zone(self, world: World, catalog: Group, zone: Sequence[NodeId]) -> None:
+        """Destroy the zone. If that is not safe, cut it off for so long that its nodes count as dead."""
+        if self._lose(world, catalog, zone):
+            world.counts["a zone lost for good"] += 1
+            self._zone_loss = 0
+        elif not self._had_outage and self.occurrences > self._zone_loss:
+            world.counts["a zone cut off"] += 1
+            self._had_outage = True
+            links = [(a, b) for a in world.all_nodes for b in world.all_nodes if (a in zone) != (b in zone)]
+            world.network.cut(links)
+            world.at(world.now + REPAIR_AFTER + SECOND, partial(world.network.heal, links))
 
-
-def _are_spare(world: World, nodes: Sequence[NodeId]) -> bool:
-    """True if the others are most of all nodes, and enough for all replicas while one of them drains."""
-    return len(world.all_nodes) - len(nodes) > max(DEFAULT_REPLICAS, len(world.destroyed) + len(nodes))
-
-
-def _lose(world: World, nodes: Sequence[NodeId]) -> bool:
-    """Destroy the data nodes among these, and pause the members. False: a group might not survive that."""
-    lost, groups = {*world.destroyed, *nodes}, world.judge.placement.newest.groups.values()
-    if world.damage_limits.damaged or any(isinstance(each, MemberChanges) for each in world.faults):
-        return False
-    if not _are_spare(world, nodes) or any(
-        len(lost.intersection(each.nodes)) > 1 or min(len(each.source), len(each.target)) < DEFAULT_REPLICAS
-        for each in groups
-    ):
-        return False
-    world.damage_limits.only = ()  # A damaged replica would be the second loss of its group.
-    for node in nodes:
-        if node in world.data_nodes.ids:
+    def _lose(self, world: World, catalog: Group, nodes: Sequence[NodeId]) -> bool:
+        """Destroy these nodes. False: the cluster might not survive that."""
+        left = set(world.living_nodes).difference(nodes)
+        if not (_members_survive(world, catalog, left) and _data_survives(world, catalog, left)):
+            return False
+        world.damage_limits.forbid()  # A damaged replica would be the second loss of its group.
+        due = world.now + self._between(0, 2 * REPAIR_AFTER)  # So the cluster's own repair is often first.
+        for node in nodes:
             world.destroy(node)
+            if node in world.nodes or catalog.query(ListBuckets()).ring or roll(self._dice, 2):
+                Replacement(world, self._dice, node, OPERATOR_INTERVAL).begin(due)
+        return True
+
+    def _change_state(self, world: World, catalog: Group) -> None:
+        """Drain any node. If one drains already, wait for it, remove it, or let it take replicas again."""
+        living = world.living_nodes
+        draining = [each.id for each in catalog.query(ListNodes()) if each.state is NodeState.DRAINING]
+        command = SetNodeState(self._pick(living), NodeState.DRAINING)
+        for node in [each for each in draining if each in living][:1]:
+            is_empty = all(node not in holders for holders, _ in _replica_sets(world, catalog))
+            if not is_empty and roll(self._dice, 4):
+                return
+            world.counts["a drained node"] += is_empty
+            is_spare = node in world.data_nodes.ids and len(world.data_nodes.ids) >= world.scenario.data_nodes
+            command = SetNodeState(node, NodeState.REMOVED if is_empty and is_spare else NodeState.ACTIVE)
+        world.counts[f"a node that becomes {command.state.name.lower()}"] += 1
+        world.members[catalog.status().id].post(partial(_propose, catalog, command))
+
+    def end(self, world: World) -> None:
+        super().end(world)
+        world.network.heal()
+
+
+class Replacement:
+    """An operator drops a lost node from the ring, and removes it. A member gets a successor."""
+
+    def __init__(self, world: World, dice: Dice, lost: NodeId, interval: Duration) -> None:
+        """`interval`: the time between two commands."""
+        self._world: Final = world
+        self._dice: Final = dice
+        self._lost: Final = lost
+        self._interval: Final = interval
+        self._size: Final = len(world.nodes)
+
+    def begin(self, due: Instant) -> None:
+        """Begin at this time, or when the faults end."""
+        world = self._world
+        world.replaced_nodes.add(self._lost)
+        if world.now >= due or world.faults_ended:
+            self.attempt()
         else:
-            world.pause(node, ZONE_OUTAGE)
-    return True
+            world.at(world.now + self._interval, partial(self.begin, due))
+
+    def attempt(self) -> None:
+        """Give the next command, again and again until all is done."""
+        world, lost, members = self._world, self._lost, self._world.member_churn.members.everyone()
+        is_member, catalog = world.members[lost].is_member, _newest_catalog(world)
+        is_known = lost in members if is_member else catalog is None or lost in _present_nodes(catalog)
+        rings = [each.known().ring for node in world.nodes if (each := world.members[node].buckets) is not None]
+        is_dropped = any(lost in ring.lost for ring in rings if ring) or (catalog is not None and not rings)
+        if is_known and not (is_dropped and is_member):
+            node = world.nodes[roll(self._dice, len(world.nodes))]
+            world.members[node].post(partial(self._remove, node))
+        elif is_member and (is_known or len(members) < self._size):
+            world.member_churn.replace(lost)
+        else:
+            world.replaced_nodes.discard(lost)
+            return
+        world.at(world.now + self._interval, self.attempt)
+
+    def _remove(self, asked: NodeId) -> None:
+        group = self._world.members[asked].group
+        if group is None:
+            return
+        ring = group.query(ListBuckets()).ring
+        if ring is not None and self._lost not in ring.lost:
+            _propose(group, ChangeRing(drop(ring, self._lost)))
+        elif not self._world.members[self._lost].is_member:
+            _propose(group, SetNodeState(self._lost, NodeState.REMOVED))
+
+
+def _propose(group: Group, command: Command) -> None:
+    group.propose(Request(encode(command)), lambda reply, error: None)
+
+
+def _newest_catalog(world: World) -> Group | None:
+    """The default group of a running member that has executed all decided entries."""
+    groups = [world.members[node].group for node in world.nodes]
+    return next((each for each in groups if each is not None and each.applied == world.judge.length), None)
+
+
+def _present_nodes(catalog: Group) -> set[NodeId]:
+    """The nodes that have been started, and were not removed."""
+    return {each.id for each in catalog.query(ListNodes()) if each.disk and each.state is not NodeState.REMOVED}
+
+
+def _members_survive(world: World, catalog: Group, left: set[NodeId]) -> bool:
+    """True if the default group can go on with these nodes, and its planner does not take itself for cut off."""
+    limits, present, lost = world.damage_limits, _present_nodes(catalog), set(world.nodes) - left
+    if limits.damaged or not limits.max_lost or any(world.members[each].has_lost_its_disk for each in world.nodes):
+        return False
+    is_known = present.issuperset(world.nodes) and (present | left).issuperset(world.all_nodes)
+    return is_known and len(lost) <= limits.max_lost and 2 * len(left & present) > len(present)
+
+
+def _data_survives(world: World, catalog: Group, left: set[NodeId]) -> bool:
+    """True if these nodes have a quorum of each placed group, and a copy of each write to a bucket."""
+    lost = world.destroyed | set(world.all_nodes) - left
+    if any(each.sloppy and len(lost) >= each.durable_write for each in catalog.query(ListBuckets()).buckets):
+        return False  # Any nodes may have taken the place of the owners.
+    return all(len(set(holders) - left) <= spare for holders, spare in _replica_sets(world, catalog))
+
+
+def _replica_sets(world: World, catalog: Group) -> Iterator[tuple[Collection[NodeId], int]]:
+    """The nodes of each group and partition, before and after its change, with the number that may be lost."""
+    for group in world.judge.placement.newest.groups.values():
+        yield from [(nodes, int(len(nodes) > 2)) for nodes in (group.source, group.target)]
+    known = catalog.query(ListBuckets())
+    for replicas, durable in {(each.replicas, each.durable_write) for each in known.buckets}:
+        for owners in map(partial(Placement(known.ring).owners, replicas=replicas), range(PARTITIONS)):
+            yield from [(nodes, durable - 1) for nodes in (owners.now, owners.before)]

@@ -34,11 +34,15 @@ class Damage(StrEnum):
 class DamageLimits:
     """The members with damaged data, and the check whether more damage is allowed."""
 
-    def __init__(self, nodes: int) -> None:
-        """Each decided entry is stored by a majority of `nodes` members. With 0, no damage is allowed."""
+    def __init__(self, nodes: int, default_copies: int = 0) -> None:
+        """Each decided entry is stored by a majority of `nodes` members. With 0, no damage is allowed.
+
+        `default_copies`: the same number for the default group alone.
+        """
+        self.max_lost: Final = max(0, (default_copies - 1) // 2)  # The number of members that may be lost for good.
         self.damaged: Final[dict[NodeId, Damage]] = {}
         self.only: Sequence[NodeId] | None = None  # Only these members may be damaged. None: all may.
-        self._max_damaged: Final = (nodes - 1) // 2
+        self._max_damaged = (nodes - 1) // 2
         self._restarted: Final[set[NodeId]] = set()  # Damaged members that have restarted since the damage.
 
     @property
@@ -54,6 +58,10 @@ class DamageLimits:
         if known is not None:
             return known is damage and damage is not Damage.COPY
         return len(self.damaged) < self._max_damaged
+
+    def forbid(self) -> None:
+        """Allow no damage from now on."""
+        self._max_damaged = -1
 
     def record(self, node: NodeId, damage: Damage) -> None:
         self.damaged[node] = damage

@@ -76,6 +76,9 @@ class PlacementJudge:
             is_misplaced = missing or not set(usable).issuperset(nodes)
             if placed[group].is_changing or (is_misplaced and not set(nodes).issuperset(usable)):
                 return f"{placed[group]} is not complete"
+            used, zones = ({world.members[node].zone for node in each} for each in (nodes, usable))
+            if len(used) < min(len(nodes), len(zones)):
+                return f"{placed[group]} is only in the zones {sorted(used)}"
         return next(filter(None, [self._unrest_at(node, overview.placements) for node in world.all_nodes]), "")
 
     def _unrest_at(self, node: NodeId, placements: Placements) -> str:

@@ -17,12 +17,11 @@ import msgspec
 from ostraka.buckets.causality import Seen
 from ostraka.buckets.operations import Add, AnyOperation, ChangeSet
 from ostraka.buckets.requests import BucketReply, Change, Changed, Found, Get, Session
-from ostraka.buckets.ring_changes import drop
 from ostraka.buckets.serving.writing import Writing
 from ostraka.checkers.buckets import check_counters, check_sets
 from ostraka.checkers.domain import Failure
 from ostraka.checkers.history import Operation, Type, Value
-from ostraka.database.commands import ChangeRing, CreateBucket, encode
+from ostraka.database.commands import CreateBucket, encode
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Dice, Duration, NodeId, roll
@@ -33,6 +32,7 @@ from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.simulation.faults.data_loss import OlderDisks
 from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault, MemberChanges
+from ostraka.simulation.faults.node_changes import NodeChanges, Replacement
 from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.judges.buckets import differences
 from ostraka.simulation.tools.trace import node_name
@@ -82,9 +82,12 @@ class BucketClients(RecordedWorkload):
         self.loses_disk = False  # True: one member will be dropped from the ring.
         self._memories: Final[dict[int, Memory]] = {}
         self._client = 0  # The client whose next operation is chosen.
-        self.replicas = min(3, len(world.nodes))
+        self.replicas = min(3, len(world.all_nodes))
         write = 1 + roll(dice, min(2, self.replicas))
-        self._quorums: Final = (1 + roll(dice, min(2, self.replicas)), write, 1 + roll(dice, write))
+        self._quorums = (1 + roll(dice, min(2, self.replicas)), write, 1 + roll(dice, write))
+        self._is_sloppy: Final = not world.scenario.data_nodes or not roll(dice, 3)
+        if not self._is_sloppy:  # Only such buckets survive the loss of a zone.
+            self._quorums = (self._quorums[0], 2, 2)
         self._changes: Final[list[tuple[Call, Change]]] = []  # Changes that no coordinator has made yet, for the trace.
         self._traced: Final[set[Count]] = set()  # The numbers of the tasks that were checked for changes.
         self._skews: Final[dict[NodeId, Duration]] = defaultdict(self._draw_skew)
@@ -114,10 +117,10 @@ class BucketClients(RecordedWorkload):
         world = self._world
         world.wait_until(self.is_ready, "nodes have opened the buckets")
         may_lose_disk = self._quorums[2] > 1 and len(world.nodes) > 2
-        victim = [world.nodes[roll(self._dice, len(world.nodes))]] if may_lose_disk else []
+        victim = [world.all_nodes[roll(self._dice, len(world.all_nodes))]] if may_lose_disk else []
         if any(type(fault) in (*STORAGE_FAULTS, OlderDisks) for fault in world.faults):
             world.damage_limits.only = victim
-        elif victim and not any(isinstance(fault, MemberChanges) for fault in world.faults):
+        elif victim and not any(isinstance(fault, MemberChanges | NodeChanges) for fault in world.faults):
             self._lose_disk(victim[0])
 
     def _create_buckets(self) -> None:
@@ -133,12 +136,12 @@ class BucketClients(RecordedWorkload):
 
     def _propose_missing(self, node: NodeId) -> None:
         group = self._world.members[node].group
-        if group is None:
+        if group is None or not self._world.data_nodes.are_registered():
             return
         for name, value_type in self.types.items():
             if self._number(node, name) is None:
                 voters = group.meta.members.voters
-                command = CreateBucket(name, value_type, self.replicas, *self._quorums, True, voters)
+                command = CreateBucket(name, value_type, self.replicas, *self._quorums, self._is_sloppy, voters)
                 group.propose(Request(encode(command)), _ignore)
 
     def _number(self, node: NodeId, name: str) -> int | None:
@@ -157,26 +160,7 @@ class BucketClients(RecordedWorkload):
         self.loses_disk = True
         when = self._world.now + roll(self._dice, self.min_fault_duration // 2)
         self._world.at(when, partial(self._world.destroy, node))
-        self._world.at(when + SECOND, partial(self._replace, node, len(self._world.nodes)))
-
-    def _replace(self, lost: NodeId, size: int) -> None:
-        """Remove the member from the ring, then from the cluster, and add another one. Try again every second."""
-        world, churn = self._world, self._world.member_churn
-        known = [each.known().ring for node in world.nodes if (each := self._buckets(node)) is not None]
-        if not any(ring is not None and lost in ring.lost for ring in known) and lost in churn.members.everyone():
-            node = world.nodes[roll(self._dice, len(world.nodes))]
-            world.members[node].post(partial(self._drop_from_ring, node, lost))
-        elif len(churn.members.everyone()) < size or lost in churn.members.everyone():
-            churn.replace(lost)
-        else:
-            return
-        world.at(world.now + SECOND, partial(self._replace, lost, size))
-
-    def _drop_from_ring(self, node: NodeId, lost: NodeId) -> None:
-        group, buckets = self._world.members[node].group, self._buckets(node)
-        ring = None if buckets is None else buckets.known().ring
-        if group is not None and ring is not None and lost not in ring.lost:
-            group.propose(Request(encode(ChangeRing(drop(ring, lost)))), _ignore)
+        self._world.at(when + SECOND, Replacement(self._world, self._dice, node, SECOND).attempt)
 
     # Operations.
 
@@ -282,10 +266,10 @@ class BucketClients(RecordedWorkload):
         self._world.wait_until(self._are_equal, "replicas are equal", timeout=CONVERGENCE_TIMEOUT)
 
     def _are_equal(self) -> bool:
-        """True if the ring has settled, and all owners of each partition have the same rows."""
+        """True if the ring has settled on living nodes, and all owners of each partition have the same rows."""
         opened = {node: self._buckets(node) for node in self._world.all_nodes}
         drivers = {node: each.driver for node, each in opened.items() if each is not None and each.driver is not None}
-        settled = [each for each in opened.values() if each is not None and _is_settled(each)]
+        settled = [each for each in opened.values() if each is not None and _is_settled(each, self._world.destroyed)]
         if len(drivers) < len(opened) or len(settled) < len(opened):
             return False
         return not differences({node: each.replica for node, each in drivers.items()}, settled[0].known().buckets)
@@ -299,9 +283,9 @@ class BucketClients(RecordedWorkload):
         assert_none(check_counters(operations_of(history, "stock"), bounded=True))
 
 
-def _is_settled(buckets: Buckets) -> bool:
+def _is_settled(buckets: Buckets, lost: set[NodeId]) -> bool:
     ring = buckets.known().ring
-    return ring is not None and not ring.before
+    return ring is not None and not ring.before and lost.isdisjoint([each.member for each in ring.members])
 
 
 def bucket_of(key: str) -> str:

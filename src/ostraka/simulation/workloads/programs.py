@@ -7,22 +7,26 @@ for clients. The processes are paused, killed, and cut off from members, until t
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from ostraka.client import AsyncClient
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.machine import Outcome
+from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.server.data_nodes.forwarding import Forwarder
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
-from ostraka.simulation.cluster.client_process import ClientProcess, Connection
+from ostraka.simulation.cluster.client_process import ClientEnd, ClientProcess
 from ostraka.simulation.cluster.member import peer_url
+from ostraka.simulation.cluster.tunnels import Tunnels
 from ostraka.transport.http2.server import ServerConnection
 
 if TYPE_CHECKING:
@@ -35,13 +39,21 @@ CLIENT_FAULTS: Final = ("pause", "cut", "kill")
 class ClientPort:
     """The port for clients of one process of a member, with the production services. Implements `Service`."""
 
-    def __init__(self, world: World, node: NodeId, host: Host, group: Group) -> None:
+    def __init__(
+        self,
+        world: World,
+        node: NodeId,
+        host: Host,
+        group: Group,
+        port_of: Callable[[NodeId], ClientPort | None] = lambda node: None,
+    ) -> None:
+        """`port_of` returns the port of a running member, to which a data node can forward calls."""
         self._world: Final = world
         self._node: Final = node
         self._host: Final = host
         self._life: Final = world.members[node].computer.life
-        self._connections: Final[dict[Connection, ServerConnection]] = {}
-        self._flushing: Final[set[Connection]] = set()
+        self._connections: Final[dict[ClientEnd, ServerConnection]] = {}
+        self._flushing: Final[set[ClientEnd]] = set()
         self._member: Final = Member(
             host,
             group,
@@ -54,22 +66,28 @@ class ClientPort:
             keyspaces=world.members[node].keyspaces,
             buckets=world.members[node].buckets,
         )
-        self._router: Final = router_of(self._member)
-        LeaseExpiry(host, group, 200 * MILLISECOND).start()
+        self._router = router_of(self._member)
+        self._tunnels: Final = Tunnels(world, node, host.clock, port_of)
+        if isinstance(follower := group.engine, CatalogFollower):
+            forwarder = Forwarder(self._member, cast(Any, self._tunnels), lambda: follower.source)
+            self._router = forwarder.router(self._router, defragments=False)
+        else:
+            LeaseExpiry(host, group, 200 * MILLISECOND).start()
         self._tick()
 
     def end(self) -> None:
         """Break all connections: the process has died."""
+        self._tunnels.end()
         for connection in list(self._connections):
             connection.closed_by_member("the member has died")
 
-    def opened(self, connection: Connection) -> None:
+    def opened(self, connection: ClientEnd) -> None:
         self._post(partial(self._open, connection))
 
-    def received(self, connection: Connection, data: bytes) -> None:
+    def received(self, connection: ClientEnd, data: bytes) -> None:
         self._post(partial(self._feed, connection, data))
 
-    def lost(self, connection: Connection) -> None:
+    def lost(self, connection: ClientEnd) -> None:
         self._post(partial(self._lose, connection))
 
     def _post(self, callback: partial[None]) -> None:
@@ -77,26 +95,26 @@ class ClientPort:
         if member.computer.life == self._life:
             member.post(callback)
 
-    def _open(self, connection: Connection) -> None:
+    def _open(self, connection: ClientEnd) -> None:
         output, now = partial(self._has_output, connection), self._host.clock.now()
         self._connections[connection] = ServerConnection(self._router, output, now)
         self._has_output(connection)
 
-    def _feed(self, connection: Connection, data: bytes) -> None:
+    def _feed(self, connection: ClientEnd, data: bytes) -> None:
         if connection in self._connections:
             self._connections[connection].feed(data, self._host.clock.now())
 
-    def _lose(self, connection: Connection) -> None:
+    def _lose(self, connection: ClientEnd) -> None:
         http2 = self._connections.pop(connection, None)
         if http2 is not None:
             http2.lost("the client has closed the connection")
 
-    def _has_output(self, connection: Connection) -> None:
+    def _has_output(self, connection: ClientEnd) -> None:
         if connection not in self._flushing:
             self._flushing.add(connection)
             self._host.clock.call_soon(partial(self._flush, connection))
 
-    def _flush(self, connection: Connection) -> None:
+    def _flush(self, connection: ClientEnd) -> None:
         self._flushing.discard(connection)
         http2 = self._connections.get(connection)
         if http2 is not None:
@@ -130,6 +148,7 @@ class Programs:
     """The number of processes."""
     client_faults: tuple[str, ...] = CLIENT_FAULTS
     """The faults of the processes."""
+    uses_data_nodes = True
     trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
     def __init__(self, world: World, dice: Dice) -> None:
@@ -153,7 +172,7 @@ class Programs:
 
     def serve(self, node: NodeId, host: Host, group: Group) -> None:
         """Open the port for clients on a node whose process has just started."""
-        self._ports[node] = ClientPort(self.world, node, host, group)
+        self._ports[node] = ClientPort(self.world, node, host, group, self._ports.get)
 
     def begin(self) -> None:
         for number in range(self.processes + 1):
@@ -206,7 +225,7 @@ class Programs:
 
     async def _run(self, number: int) -> None:
         while True:
-            async with AsyncClient([f"n{node}:2379" for node in self.world.nodes], timeout=1.0) as client:
+            async with AsyncClient([f"n{node}:2379" for node in self.world.serving_nodes], timeout=1.0) as client:
                 try:
                     await self.program(client, number)
                 except (OstrakaError, TimeoutError) as error:
@@ -216,7 +235,7 @@ class Programs:
 
     async def _probe(self) -> None:
         while True:
-            for node in list(self.world.nodes) if self.world.faults_ended else ():
+            for node in self.world.serving_nodes if self.world.faults_ended else ():
                 async with AsyncClient([f"n{node}:2379"], timeout=0.5) as client:
                     try:
                         await client.get(
@@ -261,7 +280,7 @@ class Programs:
         if kind == "pause":
             process.pause(lasting)
         else:
-            nodes = set(self.world.nodes)
-            process.cut_off(nodes if roll(self.dice, 2) else {self.world.nodes[roll(self.dice, len(nodes))]})
+            nodes = self.world.serving_nodes
+            process.cut_off(set(nodes) if roll(self.dice, 2) else {nodes[roll(self.dice, len(nodes))]})
             self.world.at(self.world.now + lasting, process.heal)
         self._schedule_fault(number)

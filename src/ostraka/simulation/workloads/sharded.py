@@ -33,9 +33,7 @@ from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults
-from ostraka.simulation.faults.faults import Fault, Outages
-from ostraka.simulation.faults.link_faults import Lags
-from ostraka.simulation.faults.upgrades import Upgrades
+from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.histories import Call, OperationFailed, RecordedWorkload
 from ostraka.simulation.workloads.permission_changes import PermissionChanges
@@ -129,7 +127,7 @@ class ShardedWorkload(RecordedWorkload):
         if world.consensus.signs:
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         super().__init__(world, dice)
-        self.min_fault_duration = 5 * SECOND if world.scenario.data_nodes else 0  # Repairs take some seconds.
+        self.min_fault_duration = 4 * SECOND if world.scenario.data_nodes else 0  # Repairs take some seconds.
         self._only_reads = False
         self._permissions: Final = PermissionChanges(world, dice)
         self._commits: Final = CommitTimes(world.trace)
@@ -169,11 +167,7 @@ class ShardedWorkload(RecordedWorkload):
     # With data nodes, this is a `registers.StagedWorkload`.
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
-        """Draw the faults. Most runs have only a few, since replicas move only while the cluster works."""
-        dice = self._world.dice("faults with data nodes")
-        one_in = (1, 2, 4, 4)[roll(dice, 4)]
-        drawn = draw_faults(self._world.dice, [each for each in (*tolerated, Lags, Outages) if each is not Upgrades])
-        return [each for each in drawn if roll(dice, one_in) == 0]
+        return draw_faults(self._world.dice, tolerated)
 
     def open_buckets(self, node: NodeId, host: Host, group: Group) -> None:
         """Open none."""
@@ -207,10 +201,9 @@ class ShardedWorkload(RecordedWorkload):
             return
         command: Command = CreateKeyspace(self.KEYSPACE, 2, self.KEYS[1:2], group.meta.members.voters)
         if self._world.scenario.data_nodes:
-            overview = keyspaces.placer.overview()
-            if len(overview.nodes) < len(self._world.all_nodes):
+            if not self._world.data_nodes.are_registered():
                 return
-            nodes = tuple(first_nodes(overview, 2, DEFAULT_REPLICAS))
+            nodes = tuple(first_nodes(keyspaces.placer.overview(), 2, DEFAULT_REPLICAS))
             command = CreatePlacedKeyspace(self.KEYSPACE, self.KEYS[1:2], DEFAULT_REPLICAS, nodes)
         group.propose(Request(encode(command)), _ignore)
 

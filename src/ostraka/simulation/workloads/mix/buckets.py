@@ -65,7 +65,7 @@ class BucketCalls(BucketClients):
         super().__init__(world, dice)
         self.types = {name: TYPES[name] for name in draw_weights(dice, [pick(dice, [*TYPES]) for _ in range(4)])}
         self.keys = tuple(f"{name} {number}" for name in self.types for number in range(KEYS_PER_BUCKET))
-        self.replicas = min(pick(dice, (2, 3, 3)), len(world.nodes))
+        self.replicas = min(pick(dice, (2, 3, 3)), len(world.all_nodes))
         self._callers: Final[WeakKeyDictionary[Caller, Memory]] = WeakKeyDictionary()
         self._sessions: Final[set[int]] = set()  # The processes that have one.
         self._writes: Final[Counter[int]] = Counter()  # The most entries that one row has had for each element.
@@ -81,7 +81,7 @@ class BucketCalls(BucketClients):
         Reads can't show that an element was written twice. But its row has an entry for each write, until a removal.
         """
         world = self._world
-        for buckets in filter(None, map(self._buckets, world.nodes)):
+        for buckets in filter(None, map(self._buckets, world.all_nodes)):
             for key in self.keys:
                 bucket = buckets.get(bucket_of(key)) if bucket_of(key) in _WITH_ENTRY_PER_WRITE else None
                 row = bucket and buckets.driver and buckets.driver.replica.data.row(bucket.number, key.encode())
@@ -216,7 +216,7 @@ class BucketCalls(BucketClients):
         """Let a member leave the ring if enough others remain, or let it join in any failure domain."""
         client, actions = caller.client(), etcd.BucketChangeRingRequest
         ring = (await client.call(f"{_SERVICE}/List", etcd.BucketListRequest())).members
-        member = pick(caller.dice, self._world.nodes)
+        member = pick(caller.dice, self._world.all_nodes)
         leaves = len(ring) > self.replicas + self.loses_disk and roll(caller.dice, 3)
         action, domain = (actions.LEAVE, "") if leaves else (actions.JOIN, pick(caller.dice, ("", "a", "b")))
         if member not in self._world.destroyed:

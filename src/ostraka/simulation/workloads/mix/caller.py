@@ -55,7 +55,7 @@ class Caller:
     """A part of a program that makes one call after the other."""
 
     def __init__(self, world: World, name: str, clients: Clients, node: NodeId) -> None:
-        """`node`: its only endpoint. 0: all members, so that retries go to other ones."""
+        """`node`: its only endpoint. 0: all nodes, so that retries go to other ones."""
         self.name: Final = name
         self.node: Final = node
         self.number = 0  # The number of the present call, among those of all callers.
@@ -65,7 +65,7 @@ class Caller:
 
     def client(self, keyspace: str = "") -> AsyncClient:
         """The client of a keyspace."""
-        return self._clients.get(keyspace, (self.node,) if self.node else tuple(self._world.nodes))
+        return self._clients.get(keyspace, (self.node,) if self.node else tuple(self._world.all_nodes))
 
     @contextmanager
     def calling(self, kind: str, details: str, effect: str = "") -> Iterator[None]:

@@ -92,6 +92,7 @@ class Mix(Programs):
         super().begin()
 
     def set_up(self) -> None:
+        self.world.wait_until(self.world.data_nodes.are_registered, "nodes are in the catalog")
         for keyspace in self._sharded:
             self._insist(keyspace.create, "keyspaces were created")
         if self._buckets is not None:
@@ -113,7 +114,7 @@ class Mix(Programs):
                         del idle[:1]  # Callers come and go, with their sessions and their members.
                     tasks = [each for each in tasks if not each.done()]
                     if self._set_up_at != NEVER and not self.world.faults_ended:
-                        node = 0 if roll(self.dice, 3) else pick(self.dice, self.world.nodes)
+                        node = 0 if roll(self.dice, 3) else pick(self.dice, self.world.all_nodes)
                         caller = idle.pop(0) if idle else Caller(self.world, f"program {number}", clients, node)
                         tasks.append(asyncio.create_task(self._call(caller)))
             finally:
@@ -149,7 +150,7 @@ class Mix(Programs):
         world = self.world
         for keyspace in self._keyspaces:
             self._insist(keyspace.watch_all, "watches have all events")
-            for node in sorted({*world.member_churn.members.voters} - world.traitors):
+            for node in sorted({*world.member_churn.members.voters, *world.data_nodes.ids} - world.traitors):
                 self._insist(keyspace.read_all, "nodes have answered a read", node)
         world.wait_until(self._judge.is_complete, "transactions have ended")
         self._judge.verdict()

@@ -25,6 +25,7 @@ from ostraka.client import (
 from ostraka.client.kv import AsyncKV
 from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refused
 from ostraka.model.ids import Dice, roll
+from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.judges.keyspaces import (
     PREFIX,
     KeyspaceCall,
@@ -62,7 +63,8 @@ class KeyspaceCalls:
     @contextmanager
     def _calling(self, caller: Caller, kind: str, details: object, effect: str = "") -> Iterator[KeyspaceCall]:
         """Record a call for the judge if it succeeds. Its effect has the call's name, unless `effect` gives another."""
-        call = KeyspaceCall(f"call {caller.number}, {kind}", self.name, caller.node, self._world.now)
+        node = 0 if caller.node in DATA_NODE_IDS and not self.name else caller.node  # It forwards to any member.
+        call = KeyspaceCall(f"call {caller.number}, {kind}", self.name, node, self._world.now)
         with caller.calling(kind, f"{details} in {self.name or 'default'}", effect or call.name):
             yield call
         call.answered = self._world.now

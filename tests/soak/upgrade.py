@@ -2,8 +2,8 @@
 
 All versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
-or if the members' hashes differ. After the upgrade, the old keyspace and the old bucket move to new data nodes, under the
-same load. Command: `python -m tests.soak.upgrade`.
+or if the members' hashes differ. After the upgrade, the old keyspace and the old bucket move to new data nodes, under
+the same load. Command: `python -m tests.soak.upgrade`.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ from ostraka.errors import MembersChanged, Overloaded
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
+from ostraka.node.durable_log import MAX_SEGMENTS
 from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems
-from ostraka.node.durable_log import MAX_SEGMENTS
 from ostraka.node.snapshots import group_snapshots
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.server.tasks.member_lifecycle import was_removed

@@ -198,6 +198,10 @@ class World:
         """Create a random source for one purpose. Draws from it do not affect the other random sources."""
         return Random(f"{self.seed}:{concern}")
 
+    def paced(self, pause: Duration) -> Duration:
+        """A pause between calls. Runs with data nodes are long and have many nodes, so most have a lighter load."""
+        return 5 * pause if self.scenario.data_nodes and roll(self.dice("load"), 8) else pause
+
     # The event queue.
 
     def at(self, when: Instant, callback: Callable[[], None]) -> None:
@@ -554,7 +558,7 @@ def _as_texts(faults: Sequence[type[Fault] | PlannedFault] | None) -> tuple[str,
 
 def _registers(world: World, dice: Dice) -> Registers:
     clients, keys = 2 + roll(dice, 5), 1 + roll(dice, 4)
-    size, pause = (100, 600, 3000)[roll(dice, 3)], (2, 5, 20)[roll(dice, 3)] * MILLISECOND
+    size, pause = (100, 600, 3000)[roll(dice, 3)], world.paced((2, 5, 20)[roll(dice, 3)] * MILLISECOND)
     return Registers(world, world.dice("workload"), clients, keys, size, pause)
 
 
@@ -567,11 +571,15 @@ def _watches(world: World, dice: Dice) -> Watches:
 
 
 def _transactions(world: World, dice: Dice) -> Transactions:
-    return Transactions(world, world.dice("workload"), 2 + roll(dice, 5), (2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+    return Transactions(
+        world, world.dice("workload"), 2 + roll(dice, 5), world.paced((2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+    )
 
 
 def _permissions(world: World, dice: Dice) -> Permissions:
-    return Permissions(world, world.dice("workload"), 3 + roll(dice, 4), (2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+    return Permissions(
+        world, world.dice("workload"), 3 + roll(dice, 4), world.paced((2, 5, 20)[roll(dice, 3)] * MILLISECOND)
+    )
 
 
 WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {

@@ -19,7 +19,7 @@ from ostraka.database.commands import (
     SetNodeState,
     encode,
 )
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.member import REPAIR_AFTER
@@ -72,7 +72,7 @@ class NodeChanges(RecurringFault):
             self._had_outage = True
             links = [(a, b) for a in world.all_nodes for b in world.all_nodes if (a in zone) != (b in zone)]
             world.network.cut(links)
-            world.at(world.now + REPAIR_AFTER + SECOND, partial(world.network.heal, links))
+            world.at(world.now + self._between(REPAIR_AFTER, 3 * REPAIR_AFTER), partial(world.network.heal, links))
 
     def _lose(self, world: World, catalog: Group, nodes: Sequence[NodeId]) -> bool:
         """Destroy these nodes. False: the cluster might not survive that."""
@@ -80,7 +80,7 @@ class NodeChanges(RecurringFault):
         if not (_members_survive(world, catalog, left) and _data_survives(world, catalog, left)):
             return False
         world.damage_limits.forbid()  # A damaged replica would be the second loss of its group.
-        due = world.now + self._between(0, 2 * REPAIR_AFTER)  # So the cluster's own repair is often first.
+        due = world.now + self._between(0, 3 * REPAIR_AFTER)  # So the cluster's own repair is often first.
         for node in nodes:
             world.destroy(node)
             if node in world.nodes or catalog.query(ListBuckets()).ring or roll(self._dice, 2):

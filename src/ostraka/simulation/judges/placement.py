@@ -27,6 +27,7 @@ class PlacementJudge:
         self.newest = Placements()  # The newest placements that any node has seen.
         self._world: Final = world
         self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}
+        self._last: Final[dict[NodeId, tuple[int, list[Group]]]] = {}  # Most turns change neither.
         self._entries: Final[dict[tuple[GroupId, Index], object]] = {}
 
     def observe(self, node: NodeId) -> None:
@@ -37,7 +38,11 @@ class PlacementJudge:
         placements = member.keyspaces.placer.placements
         if placements.version > self.newest.version:
             self.newest = placements
-        for group in member.host.groups.values() if placements.groups else ():
+        groups = [*member.host.groups.values()]
+        if self._last.get(node) == (placements.version, groups):
+            return
+        self._last[node] = placements.version, groups
+        for group in groups:
             before = self._observed.get((node, group.id))
             if group is not before and group.id in placements.groups:
                 self._observed[node, group.id] = group

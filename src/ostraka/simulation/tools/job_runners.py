@@ -27,8 +27,9 @@ def local(jobs: int) -> Iterator[Workers]:
 
 
 def _freeze_objects() -> None:
-    """Exclude the loaded code from garbage collection. This reduces the run time by a tenth."""
+    """Exclude the loaded code from garbage collection, and collect less often. This reduces the run time by a tenth."""
     gc.freeze()
+    gc.set_threshold(20_000, 5, 5)
 
 
 @contextmanager

@@ -63,7 +63,7 @@ class RecordedWorkload:
         self.history: Final[list[Event]] = []
         self._world: Final = world
         self._dice: Final = dice
-        self._pause: Final = (2, 10, 40)[roll(dice, 3)] * MILLISECOND
+        self._pause: Final = min(world.paced((2, 10, 40)[roll(dice, 3)] * MILLISECOND), 60 * MILLISECOND)
         self._answer_timeout: Final = (50, 200, 700)[roll(dice, 3)] * MILLISECOND
         self._open: Final[dict[NodeId, list[Call]]] = defaultdict(list)
         self._clients = 0  # Count of client ids. After an unknown outcome, a client continues under a new id.
@@ -122,6 +122,8 @@ class RecordedWorkload:
 
     def _call(self, client: int) -> None:
         nodes = self._world.serving_nodes
+        if self._world.faults_ended and self._world.scenario.data_nodes:  # The run waits for these.
+            nodes = [each for each in nodes if each not in self.served] or nodes
         node = nodes[roll(self._dice, len(nodes))]
         if self._over:
             return

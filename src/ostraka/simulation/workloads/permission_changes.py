@@ -33,6 +33,7 @@ class PermissionChanges:
         self._dice: Final = dice
         self._acknowledged = 0  # The newest version of users and roles whose change was acknowledged.
         self._number = 0
+        self._interval: Final = world.paced(CHANGE_INTERVAL)
 
     def run(self) -> None:
         """Change something at any node."""
@@ -40,7 +41,7 @@ class PermissionChanges:
             nodes = self._world.nodes
             node = nodes[roll(self._dice, len(nodes))]
             self._world.members[node].post(partial(self._change, node))
-            self._world.at(self._world.now + 1 + roll(self._dice, 2 * CHANGE_INTERVAL), self.run)
+            self._world.at(self._world.now + 1 + roll(self._dice, 2 * self._interval), self.run)
 
     def serve(self, node: int, keyspace: OpenKeyspace, work: Work[Any], done: Done) -> None:
         """Run a client's work at a node, which knows the users and roles of its own state."""

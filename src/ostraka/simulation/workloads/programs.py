@@ -70,7 +70,7 @@ class ClientPort:
         self._tunnels: Final = Tunnels(world, node, host.clock, port_of)
         if isinstance(follower := group.engine, CatalogFollower):
             forwarder = Forwarder(self._member, cast(Any, self._tunnels), lambda: follower.source)
-            self._router = forwarder.router(self._router, defragments=False)
+            self._router = forwarder.router(self._router, has_own_port=True)
         else:
             LeaseExpiry(host, group, 200 * MILLISECOND).start()
         self._tick()

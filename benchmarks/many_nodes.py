@@ -167,13 +167,13 @@ def print_latencies() -> None:
             if place and node not in (*ledger, *owners)
             if (zones[node] != zones[ledger[0]]) == (zones[node] != zones[owners[0]]) == hops
         )
-        # Both need the way to two leaders. A put needs a quorum in each group, a get only in the ledger.
+        # A put needs the way to two leaders, and a quorum of each. A get needs only a quorum of the ledger.
         put, get, trip = (
             cluster.latency(node, Put(key, VALUE)),
             cluster.latency(node, Range(key)),
             ROUND_TRIP // MILLISECOND,
         )
-        print(f"| {name} | {put:.0f} | {(2 + 2 * hops) * trip} | {get:.0f} | {(1 + 2 * hops) * trip} |")
+        print(f"| {name} | {put:.0f} | {(2 + 2 * hops) * trip} | {get:.0f} | {trip} |")
 
 
 def main() -> None:

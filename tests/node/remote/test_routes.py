@@ -9,7 +9,8 @@ import pytest
 import ostraka
 from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.model.ids import SECOND
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.node.keyspaces.routes import AVOIDING_TIME
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import (
     Decide,
@@ -143,18 +144,20 @@ def test_gets_ignore_only_locks_after_the_entry_that_the_snapshot_needs(cluster)
     assert cluster.until(get(cluster).copy) == [[None]]
 
 
-def test_gets_go_to_a_replica_in_the_same_zone_until_it_fails(cluster):
+def test_gets_go_to_a_replica_in_the_same_zone_unless_it_has_just_failed(cluster):
     links = cluster.nodes[5].host.links
     links.directory.zones = {2: "a", 3: "b", 4: "c", 5: "c"}
     links.calls.to(4).ask_for_ticket()
     lag(cluster, 4, MIDDLE)
     cluster.put(2, b"k", b"new")
     cluster.pause(20)
-    for _ in range(2):
+    for pause in (0, 0, AVOIDING_TIME // MILLISECOND, 0):
+        cluster.pause(pause)
         [[[pair]]] = cluster.until(get(cluster).copy)
         assert pair.value == b"new"
+        cluster.release()
     frames = [(to, frame) for sender, to, frame in cluster.frames if sender == 5 and isinstance(frame, wire.Calls)]
-    assert [to for to, frame in frames for _, group, _ in frame.calls if group == MIDDLE] == [4, 2, 2]
+    assert [to for to, frame in frames for _, group, _ in frame.calls if group == MIDDLE] == [4, 2, 2, 2, 4]
 
 
 def test_a_proposal_whose_connection_breaks_has_an_unknown_outcome(cluster):

@@ -19,13 +19,13 @@ from msgspec.structs import replace
 
 from ostraka.database.commands import VERSION_12
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded
-from ostraka.model.ids import MILLISECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import PeerCall
 from ostraka.node.keyspaces.local_replica import LocalReplica
-from ostraka.sharding.commands import OwnedRange, ReadClock, ReadKeys, Snapshot, encode
+from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (
     ANSWER_DECODERS,
@@ -47,6 +47,8 @@ CALLS_PER_TIMEOUT: Final = 5
 """Number of calls that can time out, one after the other, within the time limit of a work."""
 ROUND_PAUSE: Final[Duration] = 50 * MILLISECOND
 """The pause after all replicas have refused a step."""
+AVOIDING_TIME: Final[Duration] = 30 * SECOND
+"""The time for which other replicas are preferred to a follower that has failed a step."""
 
 MUST_WAIT: Final = object()
 """Stands for a result that is not known at once."""
@@ -98,6 +100,7 @@ class GroupRoute:
         self._epoch: Epoch = 0
         self._leader: NodeId = 0
         self._avoided: NodeId = 0  # The last node that has failed, or that had no leader.
+        self._avoided_until: Instant = 0
         self._shared: Final[dict[Action, _OpenStep]] = {}  # The last read index, and the last request for a snapshot.
         self._clock = 0  # The highest timestamp from replicas of the ledger that are not, or no longer, on this node.
         self._snapshot = Snapshot(0, {}, ())
@@ -249,10 +252,15 @@ class GroupRoute:
         step.seen, step.call = self.seen, host.links.calls.to(node).call(self._group, request, timeout, answered)
 
     def _first_choice(self, step: _OpenStep) -> NodeId:
-        """The leader, but for gets a replica in this node's zone. It is near, and a round needs fewer frames."""
+        """The leader, but for reads a replica in this node's zone.
+
+        It is near, a round of gets needs frames to fewer nodes, and the ledger's followers relieve its leader.
+        """
+        if step.action is not Action.READ_INDEX and not isinstance(step.subject, (ReadKeys, ReadAt)):
+            return self._leader
         zones = self._host.links.directory.zones
         zone = zones.get(self._host.identity.member)
-        if type(step.subject) is ReadKeys and zone is not None and zones.get(self._leader) != zone:
+        if zone is not None and zones.get(self._leader) != zone:
             for node in self._routes.nodes_of(self._group):
                 if zones.get(node) == zone:
                     return node
@@ -285,19 +293,22 @@ class GroupRoute:
         if fate is Fate.OVERLOADED:
             step.end(None, Overloaded(step.problem))
             return
-        self._avoided = node
+        self._avoid(node)
         if fate is Fate.UNKNOWN and step.action is Action.PROPOSE:
             step.end(None, OutcomeUnknown(f"the group {self._group} has not told the outcome"))
         else:
             step.failed.append(node)
             self._try(step)
 
+    def _avoid(self, node: NodeId) -> None:
+        self._avoided, self._avoided_until = node, self._host.clock.now() + AVOIDING_TIME
+
     def _note_leader(self, node: NodeId, result: RemoteResult) -> None:
         if not result.leader or result.epoch < self._epoch:  # The replica may be cut off or removed, and stay stale.
-            self._avoided = node
+            self._avoid(node)
         else:
             self._epoch, self._leader = result.epoch, result.leader
-            if self._avoided == result.leader:
+            if self._avoided == result.leader or self._host.clock.now() >= self._avoided_until:
                 self._avoided = 0
 
     def _note_state(self, result: RemoteResult, ranges: tuple[OwnedRange, ...]) -> None:

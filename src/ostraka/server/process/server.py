@@ -252,6 +252,8 @@ class Server:
         settings = config.engine_settings(self._scale)
         if config.is_data_node:
             (config.data_dir / JOINING_FILE).unlink(missing_ok=True)
+            with suppress(StorageError):  # The disk may be full. The next start tries again.
+                self.host.store.use_newest_format()  # Each release with data nodes knows it.
             self._follower = CatalogFollower(self.host, machine, settings)
             self.group = self._follower.group
         else:

@@ -18,6 +18,8 @@ import pytest
 from msgspec import Struct
 
 import ostraka
+from ostraka.model.ids import SECOND
+from ostraka.simulation.cluster.world import WORKLOADS, World
 
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / ".venv" / "bin" / "python"
@@ -137,6 +139,12 @@ def test_exactly_the_listed_modules_are_compiled(modules: set[str]) -> None:
     assert found == (set() if is_pure else modules)
     assert ostraka.is_compiled() == (not is_pure)
     assert not is_pure or Path(sys.prefix) != COMPILED
+
+
+@pytest.mark.skipif(not ostraka.is_compiled(), reason="only compiled code checks the types of its arguments")
+@pytest.mark.parametrize("workload", WORKLOADS)
+def test_the_stand_ins_of_each_workload_fit_the_compiled_code(workload: str) -> None:
+    World(1, workload=workload, nodes=1, clients=1, calls=5, faults=[]).run(SECOND // 2)
 
 
 @pytest.mark.skipif(not ostraka.is_compiled(), reason="compares the compiled build with the source")

@@ -41,6 +41,7 @@ from ostraka.server.auth.passwords import Passwords
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
@@ -69,10 +70,12 @@ class AccessControl:
 
     def identify(self, call: ServerCall) -> Caller | Refusal:
         """The caller of this call. `NOBODY` if the call has neither a token nor a certificate."""
-        text = _token_of(call)
+        return self._identify(call.head, call.client_name)
+
+    def _identify(self, head: RequestHead, name: str) -> Caller | Refusal:
+        text = _token_of(head)
         if text is not None:
             return self.identify_token(text)
-        name = call.client_name
         return Caller(name, self.state.revision) if name else NOBODY
 
     def identify_token(self, text: str) -> Caller | Refusal:
@@ -83,13 +86,13 @@ class AccessControl:
             return INVALID_TOKEN
         return _OLD_TOKEN if self.enabled and caller.revision < self.state.revision else caller
 
-    def identify_for_long(self, call: ServerCall) -> Caller | Refusal:
+    def identify_for_long(self, head: RequestHead, client_name: str) -> Caller | Refusal:
         """The caller of a long call: a watch, or the wait for a lock.
 
         `read_refusal_now` checks its permissions repeatedly, and does not compare the auth revision. A call with a
         token ends when the password of its user changes.
         """
-        caller = self.identify(call)
+        caller = self._identify(head, client_name)
         if not self.enabled:  # It may be enabled while the call lasts.
             return caller if isinstance(caller, Caller) else NOBODY
         if not isinstance(caller, Caller):
@@ -97,7 +100,7 @@ class AccessControl:
         if not caller.revision:
             return refusal_of(error_messages.USER_EMPTY)
         user = self.state.user(caller.user)
-        return caller if user is None or _token_of(call) is None else Caller(user.name, caller.revision, user.password)
+        return caller if user is None or _token_of(head) is None else Caller(user.name, caller.revision, user.password)
 
     def present(self, caller: Caller) -> Caller:
         """The same user, with the current auth revision."""
@@ -235,8 +238,8 @@ def refusal_of(failure: Failure) -> Refusal:
     return failure.code, failure.message
 
 
-def _token_of(call: ServerCall) -> str | None:
-    metadata = call.head.metadata
+def _token_of(head: RequestHead) -> str | None:
+    metadata = head.metadata
     return metadata["token"] if "token" in metadata else metadata.get("authorization")
 
 

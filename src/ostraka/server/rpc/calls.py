@@ -54,6 +54,7 @@ class Call(Protocol):
 
     head: RequestHead
 
+    def attempt(self, act: Callable[..., object], /, *arguments: Any) -> None: ...
     def fail(self, code: int, message: str, trailers: Iterable[tuple[str, str]] = ()) -> None: ...
 
 

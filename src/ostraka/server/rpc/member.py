@@ -15,7 +15,7 @@ from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
-from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Tally, refusal_for_error
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, Call, PendingCall, Tally, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
@@ -103,7 +103,7 @@ class Member:
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
-        self._leader_required: Final[dict[ServerCall, Callable[[Refusal], None]]] = {}
+        self._leader_required: Final[dict[Call, Callable[[Refusal], None]]] = {}
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
         self.has_leader = True  # False if none was known for `leader_timeout`.
         self.large_requests: Final = LargeRequests(self)
@@ -166,7 +166,7 @@ class Member:
             return NO_LEADER
         return None
 
-    def require_leader(self, call: ServerCall, end: Callable[[Refusal], None]) -> None:
+    def require_leader(self, call: Call, end: Callable[[Refusal], None]) -> None:
         """Call `end` if the stream requires a leader, and none was known for `leader_timeout`.
 
         Call `forget_stream` when the stream ends.
@@ -174,7 +174,7 @@ class Member:
         if call.head.metadata.get("hasleader") == "true":
             self._leader_required[call] = end
 
-    def forget_stream(self, call: ServerCall) -> None:
+    def forget_stream(self, call: Call) -> None:
         """Stop watching for the leader on behalf of this stream, which has ended."""
         self._leader_required.pop(call, None)
 

@@ -157,7 +157,7 @@ class Observer:
                 self.end(TOO_MANY_REQUESTS)
                 return
             self._name = ask.name
-            user = self._service.member.access.identify_for_long(self.call)
+            user = self._service.member.access.identify_for_long(self.call.head, self.call.client_name)
             if isinstance(user, Caller):
                 self._user = user
                 self._begin()

@@ -40,7 +40,7 @@ class LockCall:
 
     def acquire(self, name: bytes, lease: LeaseId, value: bytes) -> None:
         """Wait for the name."""
-        user = self._rpc.member.access.identify_for_long(self.call)
+        user = self._rpc.member.access.identify_for_long(self.call.head, self.call.client_name)
         if not isinstance(user, Caller):
             raise CallRefused((Status.UNKNOWN, user[1]))
         keyspace = self._rpc.keyspace

@@ -283,7 +283,7 @@ class WatchStream:
         revision = self._service.newest_revision
         number = ask.watch_id
         access = self._member.access
-        user = access.identify_for_long(self.call)
+        user = access.identify_for_long(self.call.head, self.call.client_name)
         if isinstance(user, Caller):
             user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._service.keyspace) or user
         if not isinstance(user, Caller):

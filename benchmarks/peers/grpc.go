@@ -3,10 +3,14 @@
 package main
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
 )
+
+// aborted is the status of a conflict. Ostraka does not compress it.
+var aborted = literal(nil, 0, "grpc-status", "10")
 
 type grpc struct {
 	keyspace         string
@@ -74,7 +78,6 @@ func literal(b []byte, kind byte, name, value string) []byte {
 
 func (g *grpc) encode(l *link, c *call) uint32 {
 	m, path := g.a[:0], "/etcdserverpb.KV/Range"
-	run := c.op == opRun
 	switch {
 	case c.op == opPut || c.op == opCreate:
 		path, m = "/etcdserverpb.KV/Put", pbText(pbText(m, 1, c.key[0]), 2, c.value[0])
@@ -98,35 +101,29 @@ func (g *grpc) encode(l *link, c *call) uint32 {
 		path, m = c.key[0], append(m, c.value[0]...)
 	}
 	g.a = m
-	start, end := len(l.out), byte(1)
-	if run {
-		path, end = "/ostraka.v1.Transactions/Run", 0
+	stream, h := g.stream+1, g.b[:0]
+	if g.stream += 2; g.noTable && stream == 1 {
+		h = append(h, 0x20)
 	}
-	if !run || c.stream == 0 {
-		c.stream, g.stream = g.stream+1, g.stream+2
-		h := g.b[:0]
-		if g.noTable && c.stream == 1 {
-			h = append(h, 0x20)
-		}
-		h = g.header(g.header(append(h, 0x83, 0x86), ":path", path), ":authority", "localhost")
-		h = g.header(g.header(h, "content-type", "application/grpc"), "te", "trailers")
-		if g.keyspace != "" {
-			h = g.header(h, "ostraka-keyspace", g.keyspace)
-		}
-		if c.session != 0 {
-			h = literal(h, 0, "ostraka-client", fmt.Sprint(c.session))
-			h = g.header(g.header(h, "ostraka-request", "1"), "ostraka-acked", "0")
-		}
-		l.out = append(frame(l.out, 1, 4, c.stream, len(h)), h...)
-		start = len(l.out)
+	h = g.header(g.header(append(h, 0x83, 0x86), ":path", path), ":authority", "localhost")
+	h = g.header(g.header(h, "content-type", "application/grpc"), "te", "trailers")
+	if g.keyspace != "" {
+		h = g.header(h, "ostraka-keyspace", g.keyspace)
 	}
-	l.out = append(ints(append(frame(l.out, 0, end, c.stream, len(m)+5), 0), len(m)), m...)
+	if c.session.id != 0 {
+		h = literal(h, 0, "ostraka-client", fmt.Sprint(c.session.id))
+		h = literal(h, 0, "ostraka-request", fmt.Sprint(c.session.request))
+		h = literal(h, 0, "ostraka-acked", fmt.Sprint(c.session.request-1))
+	}
+	l.out = append(frame(l.out, 1, 4, stream, len(h)), h...)
+	start := len(l.out)
+	l.out = append(ints(append(frame(l.out, 0, 1, stream, len(m)+5), 0), len(m)), m...)
 	if len(g.held) > 0 || g.window < len(m)+5 {
 		g.held, l.out = append(g.held, slices.Clone(l.out[start:])), l.out[:start]
 	} else {
 		g.window -= len(m) + 5
 	}
-	return c.stream
+	return stream
 }
 
 func (g *grpc) receive(l *link) error {
@@ -154,7 +151,9 @@ func (g *grpc) receive(l *link) error {
 			c.done <- g.decode(c, b[5:])
 		}
 	case kind == 3 || kind == 1 && flags&1 != 0: // The stream ends. Without a message before, that is an error.
-		if c := l.take(stream); c != nil {
+		if c := l.take(stream); c != nil && bytes.Contains(b, aborted) {
+			c.done <- errConflict
+		} else if c != nil {
 			c.done <- fmt.Errorf("gRPC: %q", b)
 		}
 	case kind == 4 && flags&1 == 0:
@@ -180,7 +179,7 @@ func (g *grpc) receive(l *link) error {
 func (g *grpc) decode(c *call, m []byte) error {
 	_, c.gotRev = pb(m, 1, 3)
 	switch c.op {
-	case opRaw, opRun:
+	case opRaw:
 		c.got = append(c.got[:0], m...)
 	case opGet, opLocal:
 		kv, _ := pb(m, 2)

@@ -21,19 +21,20 @@ const (
 	opLocal  // A read of the member's own copy.
 	opCommit // Set two keys if both still have the versions that were read.
 	opRaw    // key[0] is a method or subject, value[0] the request.
-	opRun    // value[0] is a message for the stream of Ostraka's transactions.
 )
 
 var be = binary.BigEndian
 var errConflict = errors.New("conflict")
+
+// session has the id of one of Ostraka's sessions, and the number of its last request.
+type session struct{ id, request int64 }
 
 type call struct {
 	op      byte
 	key     [2]string
 	value   [2][]byte
 	version [2]int64
-	session int64  // For opRun: the session of the default keyspace,
-	stream  uint32 // and the stream, which stays open.
+	session session // For Ostraka's commits in the default keyspace.
 	done    chan error
 	got     []byte // The value that was read, its version, and the revision of the store.
 	gotVer  int64

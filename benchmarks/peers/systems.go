@@ -216,4 +216,6 @@ func (s *system) start() {
 			check(<-calls[n].done)
 		}
 	}
+	transact := s.transactions(l, keys) // A new cluster of Ostraka refuses them until it has chosen its version.
+	check(retry(time.Minute, func() error { _, err := transact(); return err }))
 }

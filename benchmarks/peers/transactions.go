@@ -4,7 +4,6 @@ package main
 
 import (
 	"cmp"
-	"fmt"
 	"math/rand/v2"
 	"strings"
 )
@@ -48,118 +47,102 @@ func (t *comparing) run(keys [2]string) (conflicts int, err error) {
 	}
 }
 
-// reserving makes the requests of the Python client's `transactional`, on streams. After a conflict, it reserves the
-// keys. The numbers of the fields are from api/protocols/keyspaces.proto.
+// reserving makes the calls of the Python client's `transactional`, for a function that reads both keys at once. Each
+// caller is a client of its own. The numbers of the fields are from api/protocols/keyspaces.proto.
 type reserving struct {
 	*link
 	isSharded bool
-	streams   [2]call // One for each key, so that both can be read at once. The first one also commits.
-	commits   int64
+	sessions  [2]session // For commits without a reservation, and with one.
+}
+
+// attempt is the state of a transaction. Its next attempt keeps the keys, the id and the first revision.
+type attempt struct {
+	keys                         [2]string
+	id                           []byte
+	first, revision, reservation int64
+	values                       [2][]byte
 }
 
 func (t *reserving) run(keys [2]string) (conflicts int, err error) {
-	if err := t.openSession(); err != nil {
-		return 0, err
-	}
-	id := be.AppendUint64(be.AppendUint64(nil, rand.Uint64()), rand.Uint64())
-	for first := int64(0); ; conflicts++ {
-		var revision, reservation int64
+	a := &attempt{keys: keys, id: be.AppendUint64(be.AppendUint64(nil, rand.Uint64()), rand.Uint64())}
+	for ; ; conflicts++ {
 		if conflicts > 0 {
-			if revision, reservation, err = t.reserve(keys, id, first, conflicts); err != nil {
+			if err := t.reserve(a, conflicts); err != nil {
 				return conflicts, err
 			}
 		}
-		if revision, err = t.read(keys, revision); err != nil {
+		if err := t.read(a); err != nil {
 			return conflicts, err
 		}
-		first = cmp.Or(first, revision)
-		if err := t.commit(keys, pbText(pbInt(pbInt(nil, 1, revision), 2, first), 3, id), reservation); err != errConflict {
+		if err := t.commit(a); err != errConflict {
 			return conflicts, err
 		}
 	}
 }
 
-func (t *reserving) openSession() (err error) {
-	if !t.isSharded && t.streams[0].session == 0 {
-		c := raw("/ostraka.v1.Sessions/Register", nil)
-		err = t.do(c)
-		_, t.streams[0].session = pb(c.got, 2)
-	}
-	return err
-}
-
-func (t *reserving) reserve(keys [2]string, id []byte, first int64, conflicts int) (revision, reservation int64, err error) {
-	request := pbText(pbInt(nil, 1, first), 2, id)
-	for _, key := range keys {
+func (t *reserving) reserve(a *attempt, conflicts int) error {
+	request := pbText(pbInt(nil, 1, a.first), 2, a.id)
+	for _, key := range a.keys {
 		request = pbText(pbText(request, 3, pbText(nil, 1, key)), 4, key)
 	}
 	if conflicts < 4 {
 		request = pbInt(request, 5, 1) // Without locks.
 	}
 	c := raw("/ostraka.v1.Transactions/Reserve", request)
-	err = t.do(c)
-	_, reservation = pb(c.got, 2)
-	return c.gotRev, reservation, err
+	err := t.do(c)
+	a.revision = c.gotRev
+	_, a.reservation = pb(c.got, 2)
+	return err
 }
 
-// read reads both keys at one revision, and returns it. If none is given, the second read waits for the first one.
-func (t *reserving) read(keys [2]string, revision int64) (int64, error) {
-	ask := func(n int) {
-		query := pbText(nil, 1, keys[n])
-		if revision != 0 {
-			if query = pbInt(query, 4, revision); !t.isSharded {
+// read reads both keys at one revision. If the attempt has none yet, the second read waits for the first one.
+func (t *reserving) read(a *attempt) (err error) {
+	var calls [2]*call
+	var open []*call
+	for n, key := range a.keys {
+		query := pbText(nil, 1, key)
+		if a.revision != 0 {
+			if query = pbInt(query, 4, a.revision); !t.isSharded {
 				query = pbInt(query, 7, 1) // Serializable.
 			}
 		}
-		t.ask(n, pbText(nil, 1, query))
+		if calls[n] = raw("/etcdserverpb.KV/Range", query); a.revision == 0 {
+			err = cmp.Or(err, t.do(calls[n]))
+			a.revision, a.first = calls[n].gotRev, cmp.Or(a.first, calls[n].gotRev)
+		} else {
+			t.send(calls[n])
+			open = append(open, calls[n])
+		}
 	}
-	ask(0)
-	if revision != 0 {
-		ask(1)
-		return revision, cmp.Or(t.await(0), t.await(1))
+	for _, c := range open {
+		err = cmp.Or(err, <-c.done)
 	}
-	if err := t.await(0); err != nil {
-		return 0, err
+	for n, c := range calls {
+		a.values[n], _ = pb(c.got, 2, 5)
 	}
-	_, revision = pb(t.streams[0].got, 1, 1, 3)
-	ask(1)
-	return revision, t.await(1)
+	return err
 }
 
-// commit adds the keys and their new values to the beginning of a CommitRequest, and sends it.
-func (t *reserving) commit(keys [2]string, request []byte, reservation int64) error {
-	for n, key := range keys {
-		value, _ := pb(t.streams[n].got, 1, 2, 5)
-		read := pbText(nil, 1, key)
-		request = pbText(pbText(request, 4, read), 5, pbText(read, 2, incremented(value)))
+func (t *reserving) commit(a *attempt) error {
+	request := pbText(pbInt(pbInt(nil, 1, a.revision), 2, a.first), 3, a.id)
+	for _, key := range a.keys {
+		request = pbText(request, 4, pbText(nil, 1, key))
 	}
-	if reservation != 0 {
-		request = pbInt(request, 6, reservation)
+	for n, key := range a.keys {
+		request = pbText(request, 5, pbText(pbText(nil, 1, key), 2, incremented(a.values[n])))
 	}
-	if !t.isSharded {
-		t.commits++
-		request = pbInt(request, 7, t.commits)
+	if a.reservation != 0 {
+		request = pbInt(request, 6, a.reservation)
 	}
-	t.ask(0, pbText(nil, 2, request))
-	return t.await(0)
-}
-
-func (t *reserving) ask(stream int, message []byte) {
-	c := &t.streams[stream]
-	c.op, c.value[0] = opRun, message
-	t.send(c)
-}
-
-func (t *reserving) await(stream int) error {
-	const aborted = 10
-	c := &t.streams[stream]
-	if err := <-c.done; err != nil {
-		return err
+	c, s := raw("/ostraka.v1.Transactions/Commit", request), &t.sessions[min(a.reservation, 1)]
+	if !t.isSharded && s.id == 0 {
+		register := raw("/ostraka.v1.Sessions/Register", pbInt(nil, 1, rand.Int64()))
+		if err := t.do(register); err != nil {
+			return err
+		}
+		_, s.id = pb(register.got, 2)
 	}
-	if _, code := pb(c.got, 3, 1); code == aborted {
-		return errConflict
-	} else if code != 0 {
-		return fmt.Errorf("Run: %q", c.got)
-	}
-	return nil
+	s.request++
+	c.session = *s
+	return t.do(c)
 }

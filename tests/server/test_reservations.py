@@ -41,7 +41,7 @@ class Queue:
 
     def reserve(self, age, *keys):
         self.apply(command := ReserveKeys(b"%d" % age, age, tuple((key, b"") for key in keys), keys))
-        self.reservations.when_granted(command, partial(self.answered.append, age))
+        self.reservations.when_granted(command.id, partial(self.answered.append, age))
 
     def end(self, age):
         self.apply(CommitTransaction(0, (), (), b"%d" % age))

@@ -806,6 +806,12 @@ class IsNewest(msgspec.Struct, frozen=True, gc=False):
     timestamp: Timestamp
 
 
+class IsQueued(msgspec.Struct, frozen=True, gc=False):
+    """Look up whether a reservation without locks waits for its rivals. Answer of a ledger's replica: True or False."""
+
+    reservation: bytes
+
+
 class ReadVersions(msgspec.Struct, frozen=True, gc=False):
     """Read versions of a range for `Load`, in the order of revisions, up to about `max_bytes`. Answer: `VersionPage`.
 

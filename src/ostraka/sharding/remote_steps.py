@@ -33,6 +33,7 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadDueLeases: c.DueLeases,
     c.ReadLeaseKeys: list[tuple[bytes, int]] | None,
     c.ReadOlderVersions: c.VersionPage | None,
+    c.IsQueued: bool,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

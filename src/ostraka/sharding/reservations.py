@@ -25,7 +25,7 @@ from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.reads import fresh_snapshot, snapshot_since
 from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.routing import parts_by_owner
-from ostraka.sharding.steps import Start, Together, Work
+from ostraka.sharding.steps import Granted, Start, Together, Work
 
 WITHOUT_LOCKS: Final = 1 << 62
 """The number of each reservation without locks."""
@@ -88,6 +88,14 @@ def end_and_commit(
         raise
     yield from coordinator.end_reservation(request)
     return done
+
+
+def wait_in_order(ledger: GroupId, command: ReserveKeys) -> Work[Reservation]:
+    """Get a reservation without locks. Its snapshot has the commits of all earlier holders."""
+    yield from propose(ledger, command)
+    yield Granted(ledger, command.id)
+    snapshot = yield from snapshot_since(ledger, 0)
+    return Reservation(WITHOUT_LOCKS, snapshot.timestamp)
 
 
 def commit_and_end(ledger: GroupId, request: bytes, commit: Work[Committed]) -> Work[Committed]:

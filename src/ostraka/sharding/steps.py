@@ -92,6 +92,13 @@ class ClockPassed(msgspec.Struct, frozen=True, gc=False):
     duration: Duration
 
 
+class Granted(msgspec.Struct, frozen=True, gc=False):
+    """Wait until the ledger's replica has granted a reservation without locks, or has dropped it."""
+
+    ledger: GroupId
+    reservation: bytes
+
+
 class Signal:
     """An event in another work of the same node, which happens once. See `Wait`."""
 
@@ -131,7 +138,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     work: Work[Any]
 
 
-Step = Propose | ReadIndex | Applied | Ask | Pause | Released | ClockPassed | Wait | Together | Start
+Step = Propose | ReadIndex | Applied | Ask | Pause | Released | ClockPassed | Granted | Wait | Together | Start
 
 Work = Generator[Step, Any, Result]
 """A coordinator's work, which returns a `Result`."""

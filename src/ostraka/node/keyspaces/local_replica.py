@@ -16,10 +16,11 @@ from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import NO_REPLICA, Respond
+from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, Sampler
-from ostraka.sharding.commands import GroupLoad, OwnedRange, ReadAt, ReadKeys, ReadLoad, Snapshot, encode
+from ostraka.sharding.commands import GroupLoad, IsQueued, OwnedRange, ReadAt, ReadKeys, ReadLoad, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import QUERY_DECODERS, Action, Fate, RemoteResult, RemoteStep, decode_step
 
@@ -39,6 +40,8 @@ class LocalReplica:
         self._digest = b""  # That of `_ranges`.
         self._snapshot: Snapshot | None = None
         self._without_ranges = b""  # `_snapshot`, encoded.
+        self._reservations: Final = Reservations(host.clock)
+        group.notice_observers.append(self._reservations.applied)
         group.observers.append(self._applied)
         group.on_installed.append(self._end_waits)
         host.links.calls.servers[group.id] = self._serve
@@ -61,6 +64,8 @@ class LocalReplica:
 
     def query(self, query: Any) -> Any:
         """Answer a query from the applied state."""
+        if type(query) is IsQueued:
+            return self._reservations.is_queued(query.reservation)
         found = self.group.query(query)
         if type(query) is not ReadLoad:
             return found
@@ -76,6 +81,8 @@ class LocalReplica:
         elif self.group.applied < seen:
             # This makes the leader announce the commit index at once, instead of with its next heartbeat.
             self.group.read_index(lambda error: ready(error) if error else self.prepare(seen, query, wait, ready))
+        elif type(query) is IsQueued:  # The reservation has its own time limit.
+            self._reservations.when_granted(query.reservation, partial(self._host.attempt, partial(ready, None)))
         elif wait and self.group.query(query):
             self._waiting.setdefault(query, {})[ready] = None
             self._host.clock.call_at(self._host.clock.now() + wait, partial(self._end_wait, query, ready))

@@ -19,7 +19,6 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.range_load import RangeLoad
 from ostraka.node.keyspaces.read_rounds import ReadRounds
-from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.keyspaces.routes import MUST_WAIT, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
 from ostraka.sharding.commands import (
@@ -63,7 +62,6 @@ class OpenKeyspace:
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory, host.clock.now
         )
         self.version: Final = version
-        self.reservations: Final = Reservations(host.clock)
         self.routes: Final = Routes(host, keyspace.ledger, timeout, version, nodes_of)
         self.ledger: Final = self.routes.to(keyspace.ledger)
         self._runner: Final = StepRunner(self.routes)
@@ -81,7 +79,6 @@ class OpenKeyspace:
         """Use a replica that this node has opened. It may still be empty."""
         self.groups[group.id] = group
         group.observers.append(partial(self._count_changes, group))
-        group.notice_observers.append(self.reservations.applied)
         self.routes.to(group.id).add_replica(group)
         self._changed()
 

@@ -44,8 +44,12 @@ class _Keys:
         ends = list(accumulate([end for _, end in bounds], max))
         self._starts: Final = [start for start, _ in bounds[::step]]
         self._ends: Final = [ends[min(at + step, len(ends)) - 1] for at in range(0, len(ends), step)]
+        is_exact = step == 1 and all(end == start + b"\0" for start, end in bounds)
+        self._single_keys: Final = set(self._starts) if is_exact else None
 
     def overlaps(self, other: _Keys) -> bool:
+        if self._single_keys is not None and other._single_keys is not None:
+            return not self._single_keys.isdisjoint(other._single_keys)
         for start, end in zip(self._starts, self._ends, strict=True):
             before = bisect_left(other._starts, end)
             if before and start < other._ends[before - 1]:
@@ -93,13 +97,16 @@ class Reservations:
                 self._end(self.by_id[notice.reservation])
         self._grant()
 
-    def when_granted(self, command: ReserveKeys, answer: Callable[[], None]) -> None:
+    def is_queued(self, reservation: bytes) -> bool:
+        """True if the reservation with this id waits for its rivals."""
+        return reservation in self.by_id and not self.by_id[reservation].is_held
+
+    def when_granted(self, reservation: bytes, answer: Callable[[], None]) -> None:
         """Call `answer` when an applied reservation is granted, or has ended."""
-        reservation = self.by_id.get(command.id)
-        if reservation is None or reservation.is_held:
-            answer()
+        if self.is_queued(reservation):
+            self.by_id[reservation].waiting.append(answer)
         else:
-            reservation.waiting.append(answer)
+            answer()
 
     def when_free(self, command: Command | None, propose: Callable[[], None]) -> None:
         """Call `propose` when the present holders of the command's written keys have ended.

@@ -12,12 +12,14 @@ from typing import Any, Final, TypeVar
 from ostraka.errors import OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.clock import Clock
+from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
 from ostraka.node.keyspaces.routes import MUST_WAIT, Done, GroupRoute, Routes
-from ostraka.sharding.commands import HasLocks, IsNewest, decode_reply, encode
+from ostraka.sharding.commands import HasLocks, IsNewest, IsQueued, decode_reply, encode
 from ostraka.sharding.steps import (
     Applied,
     Ask,
     ClockPassed,
+    Granted,
     Pause,
     Propose,
     ReadIndex,
@@ -196,6 +198,8 @@ class _Run:
                 return self._wait_while(runner.routes.to(group), HasLocks(holder), duration)
             case ClockPassed(ledger, timestamp, duration):
                 return self._wait_while(runner.routes.to(ledger), IsNewest(timestamp), duration)
+            case Granted(ledger, reservation):
+                return self._wait_while(runner.routes.to(ledger), IsQueued(reservation), RESERVATION_TIMEOUT)
             case Together(works):
                 if not works:
                     return []

@@ -55,7 +55,7 @@ class DefaultTransactions:
         done = yield from execute(rpc, command)
         if isinstance(done, Failure):
             return done
-        yield Wait(partial(self._reservations.when_granted, command), has_timeout=False)
+        yield Wait(partial(self._reservations.when_granted, command.id), has_timeout=False)
         return reserve_response(self._member.packer, self._member.read(ReadStatus()).revision)
 
     def _require_version(self) -> None:

@@ -30,7 +30,7 @@ from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request
 from ostraka.sharding.reads import snapshot_since
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.reservations import WITHOUT_LOCKS, Reservation, commit_and_end, end_and_commit, reserve
+from ostraka.sharding.reservations import WITHOUT_LOCKS, Reservation, commit_and_end, end_and_commit, reserve, wait_in_order
 from ostraka.sharding.steps import Work
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
@@ -117,36 +117,25 @@ class Transactions:
         rpc.writes = True
         return _commit_sharded(rpc, ask)
 
-    def reserve(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """Lock the keys of a transaction that has had conflicts, before it reads them."""
+    def reserve(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
+        """Reserve the keys of a transaction that has had conflicts, before it reads them."""
         reads, writes = [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
         rpc.check_size()
         _check_attempt(ask)
         _check_keys(reads, writes)
         if rpc.keyspace is None:
             return self._default.reserve(rpc, reserve_of(ask))
-        if ask.without_locks:
-            return _wait_in_order(rpc, reserve_of(ask), partial(_needs, reads, writes))
+        if ask.without_locks and rpc.sharded.version() < VERSION_12:
+            return reserve_response(packer_of(rpc), reservation=0)
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Reservation]:
+            if ask.without_locks:
+                return wait_in_order(coordinator.ledger, reserve_of(ask))
             reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
             return permitted_before(coordinator.ledger, version, reserving)
 
         return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
-
-
-def _wait_in_order(rpc: Rpc, command: ReserveKeys, needs: Callable[[], Txn]) -> Steps[Result]:
-    """Answer a reservation without locks when it is granted. Only the nodes of the ledger know these reservations."""
-    keyspace, ledger = rpc.sharded, rpc.sharded.coordinator.ledger
-    if ledger not in keyspace.groups or keyspace.version() < VERSION_12:
-        return reserve_response(packer_of(rpc), reservation=0)
-    refusal = yield from coordinate(rpc, needs, lambda _: propose(ledger, command), lambda packer, done: b"")
-    if refusal:
-        return refusal
-    yield Wait(partial(keyspace.reservations.when_granted, command), has_timeout=False)
-    snapshot = yield Coordinate(snapshot_since(ledger, 0))
-    return reserve_response(packer_of(rpc), snapshot.timestamp, WITHOUT_LOCKS)
 
 
 def _check_commit(ask: Any) -> None:

@@ -82,7 +82,7 @@ class Signed:
         except PermissionDenied as error:
             return Status.PERMISSION_DENIED, f"ostraka: {error}; nothing was done"
         if reservations.by_id and isinstance(command := _command_in(request), ReserveKeys):
-            yield Wait(partial(reservations.when_granted, command), has_timeout=False)
+            yield Wait(partial(reservations.when_granted, command.id), has_timeout=False)
         signature = group.signer.sign(reply_to_sign(request, reply))
         return bytes(etcd.SignedReply(reply=reply, signature=signature).SerializeToString())
 

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -26,6 +27,7 @@ type workload struct {
 	touched, first                        int
 	keyspace, bucket, metadata            string
 	warmup, measured, pause               time.Duration
+	untuned                               bool
 	lean                                  bool // For get: see lean.go.
 }
 
@@ -93,6 +95,9 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	connections := work.connections
 	if connections == 0 {
 		connections = max(1, work.callers/callersPerConnection)
+	}
+	if work.untuned {
+		endpoints = []string{strings.Join(endpoints, ",")}
 	}
 	clients, err := connect(endpoints, connections)
 	if err != nil {

@@ -11,7 +11,7 @@
 //	        the same with interactive transactions: see transactions.go;
 //	watch   puts in a closed loop, while watchers of those keys receive each event.
 //
-// It collects its garbage four times less often than Go does by itself, so that more of the machine is the servers'.
+// Without -untuned, it collects its garbage four times less often than Go would, which leaves more CPU to the servers.
 //
 // A closed loop runs in slices (short periods of load), so that several clusters can take turns. It prints "paused"
 // and waits for a line on stdin. Each line starts one slice: the loop warms up, measures, and pauses again. When stdin
@@ -41,7 +41,6 @@ const (
 )
 
 func main() {
-	debug.SetGCPercent(400)
 	if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, "load:", err)
 		os.Exit(1)
@@ -67,7 +66,11 @@ func run() error {
 	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring, in each slice")
 	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")
 	flag.DurationVar(&work.pause, "pause", 0, "for watch: how long a caller waits between its puts")
+	flag.BoolVar(&work.untuned, "untuned", false, "for closed loops: each client uses all endpoints in turn, and Go keeps its defaults")
 	flag.Parse()
+	if !work.untuned {
+		debug.SetGCPercent(400)
+	}
 
 	nodes := strings.Split(*endpoints, ",")
 	var result any
@@ -95,7 +98,7 @@ func run() error {
 }
 
 // connect opens one connection to each of the first count endpoints, beginning again when they run out.
-// Each connection knows one endpoint only, and a request is tried once: what fails is seen, not repeated.
+// An endpoint may be a list with commas, which its client uses in turn. A request is tried once, so failures are seen.
 func connect(endpoints []string, count int) ([]*clientv3.Client, error) {
 	clients := make([]*clientv3.Client, count)
 	var security *tls.Config
@@ -105,7 +108,7 @@ func connect(endpoints []string, count int) ([]*clientv3.Client, error) {
 	name, password, _ := strings.Cut(login, ":")
 	for i := range clients {
 		client, err := clientv3.New(clientv3.Config{
-			Endpoints:       []string{endpoints[i%len(endpoints)]},
+			Endpoints:       strings.Split(endpoints[i%len(endpoints)], ","),
 			DialTimeout:     5 * time.Second,
 			MaxUnaryRetries: 1,
 			TLS:             security,

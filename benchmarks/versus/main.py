@@ -32,6 +32,7 @@ from versus.report import (
     ROWS,
     SETTINGS,
     SOURCE,
+    UNTUNED,
     Results,
     Row,
     Sample,
@@ -62,7 +63,8 @@ nodes, the leader first. Medians over the rounds, (lowest..highest); a ratio is 
 and RSS are those of all nodes together; a follower's CPU is the mean of theirs; the client's is the load program's.
 WAL syncs and table commits are the nodes' own counts over all rounds, leader first; one of etcd's table commits
 makes two fdatasync calls. Rows with `tls`: clients and nodes use TLS. `users`: clients log in, and their user may
-only use these keys. `sharded`: a sharded keyspace with two data groups, beside etcd's only keyspace."""
+only use these keys. `sharded`: a sharded keyspace with two data groups, beside etcd's only keyspace. `untuned`: each
+client uses all nodes in turn, with Go's default garbage collection, in one long slice on nodes without a warm-up."""
 
 
 def main() -> int:
@@ -236,7 +238,8 @@ def measure_all(
                 cluster = stack.enter_context(Cluster(with_setting(system, setting), directory, options.members))
                 ready = prepare(cluster, setting, driver)
                 ready.fill(cluster.nodes)
-                replace(ready, seconds=FIRST_LOAD_SECONDS).measure(system.name, FIRST_LOAD, round_, cluster.nodes)
+                if setting != UNTUNED:
+                    replace(ready, seconds=FIRST_LOAD_SECONDS).measure(system.name, FIRST_LOAD, round_, cluster.nodes)
                 if round_ == 1 and setting == options.rows[0].setting:
                     checks.append(verify_syncs(replace(ready, seconds=SYNC_CHECK_SECONDS), cluster))
                     progress(checks[-1])
@@ -244,7 +247,7 @@ def measure_all(
                 running.append((cluster, ready))
             for row in rows:
                 if chosen := [each for each in running if takes_part(each[0].system, row, options)]:
-                    yield from measure_row(row, round_, options.slices, chosen)
+                    yield from measure_row(row, round_, 1 if setting == UNTUNED else options.slices, chosen)
 
 
 def takes_part(system: System, row: Row, options: argparse.Namespace) -> bool:

@@ -13,7 +13,7 @@ OSTRAKA = "ostraka"
 SOURCE = "uncompiled"  # Ostraka without its compiled modules.
 UNKNOWN = "–"
 
-PLAIN, TLS, USERS, SHARDED = SETTINGS = ("", "tls", "users", "sharded")
+PLAIN, UNTUNED, TLS, USERS, SHARDED = SETTINGS = ("", "untuned", "tls", "users", "sharded")
 """The settings in which clusters are measured: see `versus.settings`."""
 
 
@@ -37,6 +37,7 @@ ROWS = (
     *(Row(f"serializable-get-{callers}", "serializable-get", callers) for callers in (64, 256)),
     Row("txn-64", "txn", 64),
     Row("mix-64", "mix", 64),
+    *(Row(f"untuned-put-{callers}", "put", callers, UNTUNED) for callers in (1, 16, 256)),
     *(Row(f"{setting}-{do}-64", do, 64, setting) for setting in SETTINGS[1:] for do in ("put", "get")),
 )
 

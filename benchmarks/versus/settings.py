@@ -1,4 +1,4 @@
-"""The settings in which clusters are measured, besides the defaults: with TLS, with users, or in a sharded keyspace."""
+"""The settings in which clusters are measured: with an untuned client, with TLS, with users, or in a sharded keyspace."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from dataclasses import replace
 
 from versus.cluster import Cluster, System
 from versus.driver import KEYS, Driver
-from versus.report import ETCD, SHARDED, TLS, USERS
+from versus.report import ETCD, SHARDED, TLS, UNTUNED, USERS
 
+UNTUNED_SECONDS = 3.0  # The only slice of such a row. It has no pauses in which flushes could hide.
 KEYSPACE = "bench"
 DATA_GROUPS = ("--groups", "2", "--split", "bench/00000025", f"bench/{KEYS // 2:08}")
 """Two data groups with the same number of keys. The first one, the ledger, also has a short range of its own."""
@@ -24,6 +25,8 @@ def prepare(cluster: Cluster, setting: str, driver: Driver) -> Driver:
 
     etcd has no sharded keyspaces, so the driver then uses its only keyspace.
     """
+    if setting == UNTUNED:
+        return replace(driver, seconds=UNTUNED_SECONDS, options=(*driver.options, "-untuned"))
     if setting == USERS:
         driver.ask(cluster.nodes, "users")
         return replace(driver, options=(*driver.options, "-login=bench:bench"))

@@ -12,7 +12,7 @@ import (
 func (s *system) transactions(l *link, among []string) func() (int, error) {
 	run := (&comparing{link: l}).run
 	if strings.HasPrefix(s.name, "ostraka") {
-		run = (&reserving{link: l, isSharded: s.name == "ostraka-sharded"}).run
+		run = (&reserving{link: l, isSharded: s.name == "ostraka-sharded", isHot: map[string]bool{}}).run
 	}
 	return func() (int, error) {
 		i := rand.IntN(len(among))
@@ -52,6 +52,7 @@ func (t *comparing) run(keys [2]string) (conflicts int, err error) {
 type reserving struct {
 	*link
 	isSharded bool
+	isHot     map[string]bool
 	sessions  [2]session // For commits without a reservation, and with one.
 }
 
@@ -65,21 +66,29 @@ type attempt struct {
 
 func (t *reserving) run(keys [2]string) (conflicts int, err error) {
 	a := &attempt{keys: keys, id: be.AppendUint64(be.AppendUint64(nil, rand.Uint64()), rand.Uint64())}
-	for ; ; conflicts++ {
-		if conflicts > 0 {
-			if err := t.reserve(a, conflicts); err != nil {
-				return conflicts, err
-			}
+	if err := t.read(a); err != nil {
+		return 0, err
+	}
+	if t.isHot[keys[0]] || t.isHot[keys[1]] {
+		if err := t.reserve(a, 0); err != nil {
+			return 0, err
 		}
-		if err := t.read(a); err != nil {
+		if t.isHot[keys[0]] || t.isHot[keys[1]] { // One was changed, so the function runs again.
+			conflicts++
+		}
+	}
+	for {
+		if err := t.commit(a); err != errConflict {
 			return conflicts, err
 		}
-		if err := t.commit(a); err != errConflict {
+		conflicts++
+		if err := t.reserve(a, conflicts); err != nil {
 			return conflicts, err
 		}
 	}
 }
 
+// reserve waits for the keys, and gets their new values.
 func (t *reserving) reserve(a *attempt, conflicts int) error {
 	request := pbText(pbInt(nil, 1, a.first), 2, a.id)
 	for _, key := range a.keys {
@@ -89,10 +98,24 @@ func (t *reserving) reserve(a *attempt, conflicts int) error {
 		request = pbInt(request, 5, 1) // Without locks.
 	}
 	c := raw("/ostraka.v1.Transactions/Reserve", request)
-	err := t.do(c)
-	a.revision = c.gotRev
+	if err := t.do(c); err != nil {
+		return err
+	}
 	_, a.reservation = pb(c.got, 2)
-	return err
+	snapshot, rest := a.revision, c.got
+	a.revision = c.gotRev
+	for n, key := range a.keys {
+		pair, _ := pb(rest, 3)
+		_, changed := pb(pair, 3)
+		t.isHot[key] = changed > snapshot
+		if a.values[n], _ = pb(pair, 5); pair != nil {
+			rest = rest[cap(rest)-cap(pair)+len(pair):] // The fields after this pair.
+		}
+	}
+	if a.values[1] == nil {
+		return t.read(a)
+	}
+	return nil
 }
 
 // read reads both keys at one revision. If the attempt has none yet, the second read waits for the first one.

@@ -7,7 +7,9 @@ from collections import Counter
 
 import pytest
 
+from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, transactions
+from ostraka.client.connections.calls import Calls
 from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
 
 pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
@@ -98,6 +100,42 @@ async def test_transactions_on_one_key_wait_for_each_other(endpoint):
 
         assert sorted(await asyncio.gather(*map(book, range(20)))) == [0] * 5 + [*range(1, 16)]
     assert max(runs.values()) <= 4, runs
+
+
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
+    client, endpoint, is_sharded, monkeypatch
+):
+    calls, unary = [], Calls.unary
+
+    def record(self, path, *args, **options):
+        calls.append(path.rpartition("/")[2])
+        return unary(self, path, *args, **options)
+
+    def append(t, rivals):
+        value = t.get("k").value
+        if rivals:
+            own.put("k", value + rivals.pop())
+        t.put("k", value + b".")
+
+    def calls_with(*rivals):
+        calls.clear()
+        own.transactional(append)(list(rivals))
+        return " ".join(each for each in calls if each not in ("Put", "Register"))
+
+    if is_sharded:
+        client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="hot", sharded=True))
+    monkeypatch.setattr(Calls, "unary", record)
+    with Client(endpoint, timeout=30, keyspace="hot" if is_sharded else "") as own:
+        own.put("k", "")
+        assert calls_with(b"a") == "Range Commit Reserve Commit"
+        assert calls_with(b"b") == "Range Reserve Commit"
+        with own.transaction() as t:
+            append(t, [])
+        assert calls[-2:] == ["Range", "Commit"], "no second attempt would end its reservation"
+        assert calls_with() == "Range Reserve Commit"
+        assert calls_with() == "Range Commit"
+        assert own.get("k").value == b"a.b...."
 
 
 async def test_more_transactions_than_a_member_has_reservations_all_commit(endpoint):

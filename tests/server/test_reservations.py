@@ -151,7 +151,8 @@ def test_a_reservation_without_locks_waits_for_the_commit_of_its_rival(has_confl
     held = world.sharded(service + "Reserve", first)
     waiting = world.call(service + "Reserve", second, **ORDERS)
     put = world.sharded("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"z" if has_conflict else b"other"))
-    world.settle()
+    for _ in range(5):  # `settle` would wait until the reservation expires.
+        world.sharded("/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"z"))
     assert not waiting
     commit = etcd.CommitRequest(
         revision=held.header.revision, request=first.request, reads=keys, writes=keys, reservation=held.reservation

@@ -12,6 +12,7 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, TimedOut
 from ostraka.model.requests import Members, Request
+from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
 from ostraka.server.rpc import large_requests
 from ostraka.server.rpc.options import OPENING_CHECK_INTERVAL
 from ostraka.server.rpc.router import MAX_OPENING_CHECKS, port_router
@@ -347,6 +348,32 @@ def test_transactions_need_the_permissions_for_all_that_they_read_and_write(worl
     assert world.sharded(COMMIT, etcd.CommitRequest(request=REQUEST_ID, writes=[delete]), token=ann) == DENIED
     for path, request in ((COMPACT, etcd.CompactionRequest(revision=2)), (SNAPSHOT, etcd.SnapshotRequest())):
         assert world.sharded(path, request, token=ann) == DENIED, "these concern all keys"
+
+
+@pytest.mark.parametrize("where", [{}, ORDERS])
+def test_a_reservation_brings_only_small_values_that_its_user_may_still_read(world, users, where):
+    root, ann = users
+    grant_orders(world, b"a", b"c", root)
+    for key, value in ((b"a", b"secret"), (b"b", bytes(5000))):
+        world.decided(PUT, etcd.PutRequest(key=key, value=value), token=ann, **where)
+    reads = [{"key": b"a"}, {"key": b"absent"}, {"key": b"b"}]
+    first, second = (
+        etcd.ReserveRequest(request=name * 16, reads=reads, writes=[b"a"], without_locks=True) for name in (b"1", b"2")
+    )
+    held = world.decided(RESERVE, first, token=root, **where)
+    assert [pair.value for pair in held.kvs] == [b"secret"]
+    waiting = world.call(RESERVE, second, token=ann, **where)
+    world.decided(PUT, SET, token=root, **where)
+    revoke = etcd.AuthRoleRevokePermissionRequest(role="ab", key=b"a", range_end=b"c")
+    world.decided(REVOKE, revoke, token=root, **where)
+    assert not waiting
+    if where:
+        world.decided(
+            COMMIT, etcd.CommitRequest(request=first.request, reservation=held.reservation), token=root, **where
+        )
+    else:
+        world.host.pass_time(RESERVATION_TIMEOUT)
+    assert b"secret" not in (world.finish(waiting).body or b"")
 
 
 def test_a_repeated_commit_is_confirmed_although_its_user_has_lost_the_permission(world, users):

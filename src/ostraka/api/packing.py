@@ -178,6 +178,13 @@ class Packer:
             parts += (b" ", varint(count))
         return b"".join(parts)
 
+    def reserve_response(self, revision: int, reservation: int, pairs: Sequence[KeyValueLike]) -> bytes:
+        """Pack an `ostraka.v1.ReserveResponse`."""
+        parts = [self.header(revision), b"\x10", varint(reservation)]
+        for pair in pairs:
+            parts += _key_value_field(b"\x1a", pair)
+        return b"".join(parts)
+
     def delete_response(self, revision: int, deleted: int, previous: Sequence[KeyValueLike]) -> bytes:
         """Pack an `etcdserverpb.DeleteRangeResponse`."""
         parts = [self.header(revision)]

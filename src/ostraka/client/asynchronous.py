@@ -212,7 +212,7 @@ class AsyncClient(AsyncKV):
 
         @wraps(function)
         async def run(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
-            attempts = Attempts()
+            attempts = Attempts(is_retried=True)
             while True:
                 try:
                     async with self._attempt(attempts) as transaction:

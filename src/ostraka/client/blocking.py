@@ -362,7 +362,7 @@ class Client(KV[AsyncClient]):
 
         @wraps(function)
         def run(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
-            attempts = Attempts()
+            attempts = Attempts(is_retried=True)
             while True:
                 try:
                     with Transaction(self._wrapped._attempt(attempts), self._thread) as transaction:

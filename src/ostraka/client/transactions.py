@@ -50,6 +50,7 @@ FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds of a pause, if reservations 
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
 MAX_RESERVING: Final = 16  # Transactions of one client that await or hold a reservation.
 SLOT_TIMEOUT: Final = 4.0  # Seconds after which members have ended a reservation: two to await it, and two to hold it.
+MAX_HOT_KEYS: Final = 1024  # A client that knows more hot keys forgets them all.
 
 MAX_CONCURRENT_READS: Final = 1000
 """Maximum number of concurrent requests for one query whose range contains keys that the transaction has written."""
@@ -73,7 +74,9 @@ class SnapshotCompacted(Compacted, Conflict):
 class Attempts:
     """The attempts of one transaction. They share their age and a request id, so the cluster commits only one."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_retried: bool = False) -> None:
+        self.is_retried: Final = is_retried  # Another attempt follows a conflict.
+        self.granted: Any = None  # The `ReserveResponse` that the first attempt has left to the second one.
         self.request: Final = secrets.randbytes(16)
         self.first_revision = 0  # The snapshot of the first attempt that has read; older transactions have priority.
         self.failed = 0  # The number of attempts that ended with a conflict.
@@ -128,6 +131,7 @@ class CommitSessions:
         self._unreserved: Final = AsyncSession(calls)
         self._reserved: Final = AsyncSession(calls)
         self.slots: Final = ReservationSlots()
+        self.hot_keys: Final[set[bytes]] = set()  # They had been changed when their last reservation was granted.
 
     async def commit(self, request: Any) -> Any:
         """Send a `CommitRequest` until its outcome is known."""
@@ -175,6 +179,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._reads: Final[dict[tuple[bytes, bytes], None]] = {}  # All keys and ranges that were read.
         self._writes: Final[dict[bytes, _Write]] = {}
         self._before: Final[dict[bytes, Any]] = {}  # Written keys as they are in the snapshot; None: missing there.
+        self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
         self._values: Final[dict[bytes, bytes | None]] = {}  # The results of `_value` from the snapshot.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self.revision = 0
@@ -184,8 +189,12 @@ class AsyncTransaction(AsyncBasicKV):
         if self._open is not None:
             raise NotExecuted("a transaction can be used only once: create a new one with transaction()")
         self._open = True
-        if self._attempts.last_commit is not None and self._attempts.failed:
-            await self._reserve(self._attempts.last_commit)
+        granted, self._attempts.granted = self._attempts.granted, None
+        if (last := self._attempts.last_commit) is not None and self._attempts.failed:
+            granted = await self._reserve(last.revision, last.reads, [write.key for write in last.writes])
+        if granted is not None:
+            self._snapshot, self._reservation = granted.header.revision, granted.reservation
+            self._granted = {pair.key: pair for pair in granted.kvs}
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
@@ -246,24 +255,43 @@ class AsyncTransaction(AsyncBasicKV):
         self._check_open()
         self._writes[key] = _Write(value)
 
-    async def _reserve(self, last: Any) -> None:
-        """Wait for the keys that the last attempt has read and written, so that this one has no conflict."""
-        await self._sessions.slots.acquire(self._attempts)
+    async def _reserve(self, snapshot: int, reads: Any, writes: list[bytes]) -> Any:
+        """Wait for the keys of an attempt with this snapshot. Returns the `ReserveResponse`."""
+        attempts, hot_keys = self._attempts, self._sessions.hot_keys
+        await self._sessions.slots.acquire(attempts)
         request = etcd.ReserveRequest(
-            first_revision=last.first_revision,
-            request=last.request,
-            reads=last.reads,
-            writes=[write.key for write in last.writes],
-            without_locks=self._attempts.failed < RESERVE_AFTER,
+            first_revision=attempts.first_revision,
+            request=attempts.request,
+            reads=reads,
+            writes=writes,
+            without_locks=attempts.failed < RESERVE_AFTER,
         )
-        self._reservation = 0 if self._is_sharded else 1  # The commit ends it, even if this call gets no reply.
-        with suppress(NotExecuted, OutcomeUnknown):  # Without the keys, this attempt works like the ones before.
-            reply = await self._calls.unary(RESERVE, request, writes=False)
-            self._snapshot, self._reservation = reply.header.revision, reply.reservation
+        try:
+            granted = await self._calls.unary(RESERVE, request, writes=False)
+        except (NotExecuted, OutcomeUnknown):  # The attempt goes on. It may have a reservation, which its commit ends.
+            granted = etcd.ReserveResponse(reservation=0 if self._is_sharded else 1)
+        if len(hot_keys) > MAX_HOT_KEYS:
+            hot_keys.clear()
+        hot_keys.difference_update(each.key for each in reads)
+        hot_keys.update(pair.key for pair in granted.kvs if pair.mod_revision > snapshot)
+        return granted
+
+    async def _reserve_hot_keys(self, reads: list[Any]) -> None:
+        """Wait in order before the first commit, since it would probably fail, or make the holder's commit fail."""
+        granted = await self._reserve(self._snapshot, reads, list(self._writes))
+        self._reservation = granted.reservation
+        for pair in granted.kvs:
+            if pair.mod_revision > self._snapshot:
+                self._attempts.granted = granted
+                raise Conflict(f"the key {pair.key[:64]!r} was changed after this transaction had read it")
 
     async def _commit(self) -> None:
         if self._is_sharded:  # The groups of a sharded keyspace can't add.
             await self._compute_sums(list(self._writes), None)
+        reads = [etcd.KeyRange(key=key, range_end=end) for key, end in self._reads]
+        is_hot = any(key in self._sessions.hot_keys for key, _ in self._reads)
+        if is_hot and self._attempts.is_retried and not self._attempts.failed:
+            await self._reserve_hot_keys(reads)
         ttls = sorted({write.ttl for write in self._writes.values() if write.ttl})
         leases = dict(
             zip(ttls, await asyncio.gather(*(grant_unrenewed(self._calls, ttl) for ttl in ttls)), strict=True)
@@ -272,7 +300,7 @@ class AsyncTransaction(AsyncBasicKV):
             revision=self._snapshot,
             first_revision=self._attempts.first_revision,
             request=self._attempts.request,
-            reads=[etcd.KeyRange(key=key, range_end=end) for key, end in self._reads],
+            reads=reads,
             writes=[
                 etcd.Write(
                     key=key,
@@ -404,6 +432,8 @@ class AsyncTransaction(AsyncBasicKV):
                 self._before[key] = reply.kvs[0] if reply.kvs else None
 
     async def _read_snapshot(self, query: Any, timeout: float | None, is_page: bool = False) -> Any:
+        if query.key in self._granted and query == etcd.RangeRequest(key=query.key):
+            return etcd.RangeResponse(header={"revision": self._snapshot}, kvs=[self._granted[query.key]], count=1)
         read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=UNCOUNTED if is_page else ())
         if not self._snapshot:
             async with self._first_read:

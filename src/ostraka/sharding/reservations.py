@@ -17,11 +17,12 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import ReserveKeys
+from ostraka.database.commands import KeyValue, Range, RangeDone, ReserveKeys
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
 from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import fresh_snapshot, snapshot_since
 from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.routing import parts_by_owner
@@ -38,6 +39,7 @@ class Reservation(msgspec.Struct, frozen=True, gc=False):
 
     start: Timestamp
     snapshot: Timestamp
+    pairs: tuple[KeyValue, ...] = ()  # Some keys of the snapshot.
 
 
 def reserve(
@@ -90,12 +92,18 @@ def end_and_commit(
     return done
 
 
-def wait_in_order(ledger: GroupId, command: ReserveKeys) -> Work[Reservation]:
-    """Get a reservation without locks. Its snapshot has the commits of all earlier holders."""
+def wait_in_order(
+    coordinator: Coordinator, command: ReserveKeys, keys: Iterable[bytes], permissions: int
+) -> Work[Reservation]:
+    """Get a reservation without locks, and read these keys. `permissions`: the checked version of users and roles."""
+    ledger = coordinator.ledger
     yield from propose(ledger, command)
     yield Granted(ledger, command.id)
-    snapshot = yield from snapshot_since(ledger, 0)
-    return Reservation(WITHOUT_LOCKS, snapshot.timestamp)
+    # The replica has applied the command and the commits of all earlier holders, so it needs no read index.
+    snapshot = yield from permitted(ledger, permissions, snapshot_since(ledger, 0), is_local=True)
+    found = yield Together(tuple([coordinator.read(Range(key), snapshot.timestamp) for key in keys]))
+    pairs = [pair for each in found if isinstance(each, RangeDone) for pair in each.kvs]
+    return Reservation(WITHOUT_LOCKS, snapshot.timestamp, tuple(pairs))
 
 
 def commit_and_end(ledger: GroupId, request: bytes, commit: Work[Committed]) -> Work[Committed]:

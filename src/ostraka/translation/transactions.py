@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, Final
 
-from ostraka.api import etcd
 from ostraka.api.packing import Packer
-from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Put, ReserveKeys
+from ostraka.database.commands import Add, CommitTransaction, DeleteRange, KeyValue, Put, ReserveKeys
+
+MAX_GRANTED_KEYS: Final = 16  # Keys whose values come with a reservation, so that its holder need not read them.
+MAX_GRANTED_BYTES: Final = 4 << 10  # Size of each of these keys with its value.
 
 
 def commit_of(ask: Any) -> CommitTransaction:
@@ -20,9 +23,15 @@ def reserve_of(ask: Any) -> ReserveKeys:
     return ReserveKeys(ask.request, ask.first_revision, _reads_of(ask), tuple(ask.writes))
 
 
-def reserve_response(packer: Packer, revision: int = 0, reservation: int = 1) -> bytes:
+def granted_keys(command: ReserveKeys) -> list[bytes]:
+    """The keys to read for the `ReserveResponse`."""
+    return [key for key, range_end in command.reads if not range_end][:MAX_GRANTED_KEYS]
+
+
+def reserve_response(packer: Packer, revision: int = 0, reservation: int = 1, pairs: Sequence[KeyValue] = ()) -> bytes:
     """The `ReserveResponse`. The transaction will read at this revision; 0: at the newest one."""
-    return packer.header(revision) + bytes(etcd.ReserveResponse(reservation=reservation).SerializeToString())
+    small = [pair for pair in pairs if len(pair.key) + len(pair.value) <= MAX_GRANTED_BYTES]
+    return packer.reserve_response(revision, reservation, small)
 
 
 def _reads_of(ask: Any) -> tuple[tuple[bytes, bytes], ...]:

@@ -27,6 +27,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
 from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
 from ostraka.sharding.remote_steps import ANSWER_TYPES, Action, decode_result
+from ostraka.sharding.reservations import wait_in_order
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
 from ostraka.transport import wire
@@ -72,6 +73,22 @@ def test_the_leader_of_the_ledger_cleans_up_a_group_on_other_nodes(cluster):
     assert replica.query(ListPrepared()) and MIDDLE not in cluster.at(1).groups
     cluster.until(lambda: not replica.query(ListPrepared()))
     assert cluster.get(5, b"k") == b"locked"
+
+
+@pytest.mark.parametrize("is_ended", [True, False])
+def test_a_node_without_replicas_waits_until_a_reservation_ends_or_expires(cluster, is_ended):
+    def reserve(node, name):
+        return wait_in_order(cluster.at(node).coordinator, c.ReserveKeys(name, 1, ((b"k", b""),), (b"k",)), [b"k"], 0)
+
+    cluster.run(1, reserve(1, b"holder"))
+    granted = cluster.launch(5, reserve(5, b"next"))
+    cluster.put(1, b"k", b"new")
+    cluster.pause(100)
+    assert not granted
+    if is_ended:
+        cluster.run(1, step(Propose(LEDGER, c.ReserveKeys(b"holder", 0, (), ()))))
+    cluster.pause(100 if is_ended else 2000)
+    assert granted[0].pairs[0].value == b"new"
 
 
 def test_a_lagging_replica_waits_for_what_the_node_has_seen(cluster):

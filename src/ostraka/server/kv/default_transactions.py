@@ -7,17 +7,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import CommitDone, CommitTransaction, Failure, HasTransactions, ReadStatus, ReserveKeys
+from ostraka.database.commands import CommitDone, CommitTransaction, Failure, HasTransactions, ReadCurrent, ReserveKeys
 from ostraka.database.commits import needs_space
 from ostraka.database.error_messages import NO_TRANSACTIONS_YET
+from ostraka.database.mvcc import decode_pair
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.default import propose_write, request_of
+from ostraka.server.kv.levels import Levels
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Result, Steps, Wait
 from ostraka.translation.refusals import NO_SPACE, Refusal
-from ostraka.translation.transactions import reserve_response
+from ostraka.translation.transactions import granted_keys, reserve_response
 from ostraka.transport.http2.errors import Status
 
 NO_SESSION: Final[Refusal] = (
@@ -34,6 +36,7 @@ class DefaultTransactions:
     def __init__(self, member: Member, reservations: Reservations) -> None:
         self._member: Final = member
         self._reservations: Final = reservations
+        self._levels: Final = Levels(member)
         self._has_version = False
 
     def commit(self, rpc: Rpc, command: CommitTransaction, number: int) -> None:
@@ -56,7 +59,10 @@ class DefaultTransactions:
         if isinstance(done, Failure):
             return done
         yield Wait(partial(self._reservations.when_granted, command.id), has_timeout=False)
-        return reserve_response(self._member.packer, self._member.read(ReadStatus()).revision)
+        member = self._member  # During the wait, the user may have lost permissions, or a mirror may have begun.
+        keys = [key for key in granted_keys(command) if member.access.read_refusal(rpc.call, key) is None]
+        revision, rows = member.read(ReadCurrent([] if self._levels.is_incomplete(rpc.call.head) else keys))
+        return reserve_response(member.packer, revision, pairs=[decode_pair(row) for row in rows if row is not None])
 
     def _require_version(self) -> None:
         """Refuse at once, with an error that clients retry. After a wait here, they could not know the outcome."""

@@ -6,7 +6,7 @@ transaction before its `Commit`. A stream of `Run` takes the requests of both me
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final, cast
 
@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, ReserveKeys, Txn
+from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, Txn
 from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
 from ostraka.errors import LeaseNotFound, OutcomeUnknown
 from ostraka.node.keyspaces.reservations import Reservations
@@ -24,17 +24,22 @@ from ostraka.server.kv.sharded_commands import caller_of, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps
 from ostraka.sharding.commands import ExecutedBefore, KeyRange, Leased, Write, bytes_of, value_with
 from ostraka.sharding.coordinator import Committed, Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request
-from ostraka.sharding.reads import snapshot_since
-from ostraka.sharding.recovery import propose
-from ostraka.sharding.reservations import WITHOUT_LOCKS, Reservation, commit_and_end, end_and_commit, reserve, wait_in_order
+from ostraka.sharding.reservations import (
+    WITHOUT_LOCKS,
+    Reservation,
+    commit_and_end,
+    end_and_commit,
+    reserve,
+    wait_in_order,
+)
 from ostraka.sharding.steps import Work
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
-from ostraka.translation.transactions import commit_of, reserve_of, reserve_response
+from ostraka.translation.transactions import commit_of, granted_keys, reserve_of, reserve_response
 from ostraka.transport.http2.batches import BatchHandler
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
@@ -123,15 +128,16 @@ class Transactions:
         rpc.check_size()
         _check_attempt(ask)
         _check_keys(reads, writes)
+        command = reserve_of(ask)
         if rpc.keyspace is None:
-            return self._default.reserve(rpc, reserve_of(ask))
+            return self._default.reserve(rpc, command)
         if ask.without_locks and rpc.sharded.version() < VERSION_12:
             return reserve_response(packer_of(rpc), reservation=0)
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Reservation]:
             if ask.without_locks:
-                return wait_in_order(coordinator.ledger, reserve_of(ask))
+                return wait_in_order(coordinator, command, granted_keys(command), version)
             reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
             return permitted_before(coordinator.ledger, version, reserving)
 
@@ -357,4 +363,4 @@ def _response(packer: Packer, done: Committed) -> bytes:
 
 
 def _reserve_response(packer: Packer, held: Reservation) -> bytes:
-    return reserve_response(packer, held.snapshot, held.start)
+    return reserve_response(packer, held.snapshot, held.start, held.pairs)

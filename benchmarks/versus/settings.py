@@ -1,4 +1,4 @@
-"""The settings in which clusters are measured: with an untuned client, with TLS, with users, or in a sharded keyspace."""
+"""The settings of measured clusters: with an untuned client, with TLS, with users, or in a sharded keyspace."""
 
 from __future__ import annotations
 

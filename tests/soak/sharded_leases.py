@@ -1,4 +1,4 @@
-"""A lease with very many keys, and very many leases that end together, in a sharded keyspace on three real members.
+"""A lease with as many keys as it takes, and very many leases that end together, in a sharded keyspace on three real members.
 
 python -m tests.soak.sharded_leases [KEYS [LEASES]]
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
-from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
 from ostraka.harness.cluster import Cluster
 from tests.client.conftest import create_keyspace
 
@@ -46,7 +46,12 @@ async def count(client):
 async def one_large_lease(client, keys):
     await client.call(LEASE + "Grant", etcd.LeaseGrantRequest(ID=-1, TTL=3600))
     for first in range(0, keys, 1000):
-        await attach(client, -1, range(first, min(first + 1000, keys)))
+        try:
+            await attach(client, -1, range(first, min(first + 1000, keys)))
+        except Refused as error:
+            assert "use several leases" in str(error) and first > 130_000, error
+            keys = first
+            break
     before = (await client.put("marker", "")).revision
     revoke = asyncio.create_task(client.call(LEASE + "Revoke", etcd.LeaseRevokeRequest(ID=-1)))
     after = await wait_for_end(client, f"a lease with {keys:,} keys")
@@ -70,7 +75,7 @@ async def many_leases(client, leases):
     await wait_for_end(client, f"{leases:,} leases")
 
 
-async def run(endpoints, keys=100_000, leases=5_000):
+async def run(endpoints, keys=200_000, leases=5_000):
     async with asyncio.timeout(300), AsyncClient(endpoints, keyspace="sharded", timeout=60) as client:
         await many_leases(client, leases)
         await one_large_lease(client, keys)

@@ -14,6 +14,7 @@ from ostraka.model.ids import SECOND
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding import leases
 from ostraka.sharding.groups import shard
+from ostraka.sharding.permissions import require
 from ostraka.translation.elections import CAMPAIGN, LEADER, OBSERVE
 from ostraka.translation.locks import LOCK, UNLOCK
 from ostraka.transport.http2.errors import Status
@@ -190,6 +191,27 @@ def test_a_watch_that_requires_a_leader_can_begin_during_a_short_election_of_the
     assert "no leader" in world.stream(WATCH, hasleader="true").outcome.message
     world.member.has_leader = False
     assert "no leader" in world.stream(WATCH, hasleader="true", **ORDERS).outcome.message
+
+
+@pytest.mark.parametrize("loss", ["ledger", "permissions"])
+def test_streams_need_no_leader_of_the_default_group_while_their_keyspace_works(world, loss, monkeypatch):
+    def pass_timeout():
+        for _ in range(6):
+            world.host.pass_time(world.member.leader_timeout // 4)
+            world.member.expire_calls(world.host.clock.now())
+            wait(world)
+
+    old, default = world.stream(WATCH, hasleader="true", **ORDERS), world.stream(WATCH, hasleader="true")
+    world.group.leader = 0
+    pass_timeout()
+    new = world.stream(WATCH, hasleader="true", **ORDERS)
+    assert old.outcome is None and new.outcome is None and "no leader" in default.outcome.message
+    if loss == "ledger":
+        monkeypatch.setitem(world.open, "orders", OpenKeyspace(world.local.host, KEYSPACE, {}, SECOND))
+    else:
+        world.local.run(require(KEYSPACE.ledger, 9))
+    pass_timeout()
+    assert old.outcome.message == new.outcome.message == default.outcome.message
 
 
 def test_a_stream_renews_a_permitted_lease_without_the_data_groups_until_roles_change(world, users, monkeypatch):

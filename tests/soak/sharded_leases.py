@@ -1,4 +1,4 @@
-"""A lease with as many keys as it takes, and very many leases that end together, in a sharded keyspace on three real members.
+"""A full lease, and very many leases that end together, in a sharded keyspace on three real members.
 
 python -m tests.soak.sharded_leases [KEYS [LEASES]]
 """

@@ -7,6 +7,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api.packing import Packer
+from ostraka.api.services import KEYSPACE
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
 from ostraka.node.group import Group
@@ -162,9 +163,17 @@ class Member:
             return LOG_RECOVERY
         if served_by is ServedBy.VOTERS and self.is_learner:
             return NOT_FOR_LEARNERS
-        if not self.group.leader and head.metadata.get("hasleader") == "true":
+        if not self.group.leader and head.metadata.get("hasleader") == "true" and not self._has_own_leader(head):
             return NO_LEADER
         return None
+
+    def _has_own_leader(self, head: RequestHead) -> bool:
+        """True if a call names a sharded keyspace that works, although the default group has no leader."""
+        keyspace = None if self.keyspaces is None else self.keyspaces.get(head.metadata.get(KEYSPACE, ""))
+        if keyspace is None:
+            return False
+        may_serve = keyspace.ledger.last_snapshot().permissions <= self.access.state.version
+        return self.has_leader or (may_serve and self.host.clock.now() < keyspace.led_until)
 
     def require_leader(self, call: Call, end: Callable[[Refusal], None]) -> None:
         """Call `end` if the stream requires a leader, and none was known for `leader_timeout`.
@@ -281,7 +290,11 @@ class Member:
         self.has_leader = now - self._leader_seen_at < self.leader_timeout
         if not self.has_leader:
             for call, end in list(self._leader_required.items()):
-                call.attempt(end, NO_LEADER)
+                if not self._has_own_leader(call.head):
+                    call.attempt(end, NO_LEADER)
+        if self.keyspaces is not None and now - self._leader_seen_at > self.leader_timeout // 2:
+            for keyspace in self.keyspaces.open():
+                keyspace.confirm_leader(now + self.leader_timeout)
         self.unread.retry_streams()
         late = []
         for waiting, deadline in self.pending_calls.items():

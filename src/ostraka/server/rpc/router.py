@@ -37,7 +37,7 @@ from ostraka.server.rpc.options import (
 )
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps
-from ostraka.translation.refusals import NO_LEADER, Refusal
+from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
@@ -193,9 +193,6 @@ class Pipeline:
         if not self._member.admits_all:
             rule = self._served_by
             refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
-            # A sharded keyspace works during an election of the default group. Kubernetes would list all keys again.
-            if refusal == NO_LEADER and rpc.keyspace is not None and self._member.has_leader:
-                return
             if refusal is not None:
                 raise CallRefused(refusal)
 

@@ -58,5 +58,6 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp
         read = getattr(Survivor, name)
         monkeypatch.setattr(Survivor, name, lambda self, group, read=read: read(self, 99 if group == 2 else group))
     assert main(["recover", str(first.data), str(member.data), "--save-keyspaces", str(tmp_path / "rest")]) == 1
-    assert "LEDGER IS LOST" in capsys.readouterr().out
+    shown = capsys.readouterr().out
+    assert "LEDGER IS LOST" in shown and "--groups 3 --replicas 1" in shown and "save them" not in shown
     assert saved_pairs(tmp_path / "rest/orders.partial.db").keys() == {key for key in PAIRS if key >= b"h"}

@@ -6,12 +6,14 @@ from contextlib import suppress
 import pytest
 
 from ostraka.database import commands as c
+from ostraka.database.mvcc import UNREAD
 from ostraka.database.watches.watch import EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watches.watch_index import interval_of
 from ostraka.errors import Refused
 from ostraka.node.keyspaces import pulled_feed
 from ostraka.node.keyspaces.pulled_feed import PulledFeed
 from ostraka.sharding.commands import BeginMove, Decide
+from ostraka.sharding.groups import changes
 from ostraka.sharding.permissions import permitted, require
 from ostraka.sharding.steps import Propose
 
@@ -64,7 +66,8 @@ class Watches:
 
     def deliver(self, watcher, batch):
         self.events[watcher] += [
-            (e.revision, e.key, e.old and e.old.value, e.new and e.new.value) for e in batch.changes
+            (e.revision, e.key, "unread" if e.old is UNREAD else e.old and e.old.value, e.new and e.new.value)
+            for e in batch.changes
         ]
         return 1
 
@@ -174,3 +177,11 @@ def test_a_compaction_ends_only_the_watches_of_a_node_that_is_seconds_behind(clu
     cluster.pause(100)
     assert late == [f"compacted at {last}"]
     assert events == (late if seconds == 7 else [(first, b"k", b"0", b"1"), (last, b"k", b"1", b"2")])
+
+
+def test_an_omitted_previous_value_is_not_taken_for_an_empty_one(cluster, monkeypatch):
+    monkeypatch.setattr(changes, "MAX_PREVIOUS_BYTES", 0)
+    events = Watches(cluster).watch(b"k")
+    revision = cluster.put(1, b"k", b"1").revision
+    cluster.pause(100)
+    assert events == [(revision, b"k", "unread", b"1")]

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final
 
 from ostraka.database.commands import HistoryPage, KeyValue
+from ostraka.database.mvcc import UNREAD
 from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Index
@@ -212,10 +213,10 @@ class PulledFeed:
 
 
 def _merge(pages: Sequence[ChangePage], last: Timestamp) -> HistoryPage:
-    """The changes up to the revision that all pages have reached."""
+    """The changes up to the revision that all pages have reached. Watches recognise `UNREAD` by its identity."""
     upto = min([page.upto for page in pages], default=last)
     changes = [
-        Change(pair.mod_revision, pair.key, old, pair if pair.version else None, sub)
+        Change(pair.mod_revision, pair.key, UNREAD if old == UNREAD else old, pair if pair.version else None, sub)
         for page in pages
         for pair, old, sub in page.changes
         if pair.mod_revision <= upto

@@ -39,7 +39,7 @@ def recover(arguments: Sequence[str]) -> int:
     try:
         survivors = [read_survivor(path) for path in options.directories]
         recovered = Recovered(survivors)
-        print("\n".join(_report(recovered)))
+        print("\n".join(_report(recovered, options.save_keyspaces is not None)))
         left_out = (recovered.keyspaces or recovered.buckets.buckets) and options.save_keyspaces is None
         if options.data_dir is not None and left_out and not options.without_keyspaces:
             print(
@@ -113,7 +113,11 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
             print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
         elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")
-        print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded")
+        placed = recovered.placements.keyspaces.get(each.number)
+        settings = (
+            f"--groups {placed.first_groups} --replicas {placed.replicas}" if placed else f"--groups {len(each.data)}"
+        )
+        print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded {settings}")
         print(f"                      ostraka keyspace restore {each.name} {shell_word(path)}")
     return are_whole
 
@@ -209,7 +213,7 @@ def _config(options: argparse.Namespace, first: Survivor, recovered: Recovered) 
     return configure([f"--{flag}={text}" for flag, text in given.items() if text is not None], {})[0]
 
 
-def _report(recovered: Recovered) -> Iterator[str]:
+def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     """The lines of the report: the state of each survivor, the recovered state, and possible losses."""
     for each in recovered.survivors:
         time = f"{each.last_write:%Y-%m-%d %H:%M:%S} UTC"
@@ -223,12 +227,13 @@ def _report(recovered: Recovered) -> Iterator[str]:
         f"\nRecovered: all entries up to {recovered.last}; revision {recovered.revision}, {counts.keys} keys, "
         f"{counts.leases} leases, {counts.sessions} sessions, {counts.users} users"
     )
+    advice = "restore them as shown below" if saves_keyspaces else "save them with --save-keyspaces"
     if recovered.keyspaces:
         names = ", ".join(each.name for each in recovered.keyspaces)
-        yield f"NOT IN THE NEW CLUSTER: the keys of the sharded keyspaces {names}: save them with --save-keyspaces"
+        yield f"NOT IN THE NEW CLUSTER: the keys of the sharded keyspaces {names}: {advice}"
     if recovered.buckets.buckets:
         names = ", ".join(each.name for each in recovered.buckets.buckets)
-        yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: save them with --save-keyspaces"
+        yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: {advice}"
     if missing := recovered.missing_members():
         yield printable(f"Missing members: {', '.join(missing.values())}")
     if recovered.has_all_commits:

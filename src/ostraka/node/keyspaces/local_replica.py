@@ -87,7 +87,8 @@ class LocalReplica:
             self._waiting.setdefault(query, {})[ready] = None
             self._host.clock.call_at(self._host.clock.now() + wait, partial(self._end_wait, query, ready))
         elif (prefetcher := self._host.store.prefetcher) is not None and prefetcher.is_cold(self._host.clock.now()):
-            KeyLoader(prefetcher, self._table_of).load(_single_keys(query), partial(ready, None))
+            loaded = partial(self._host.attempt, partial(ready, None))
+            KeyLoader(prefetcher, self._table_of).load(_single_keys(query), loaded)
         else:
             ready(None)
 

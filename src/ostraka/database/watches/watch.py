@@ -73,13 +73,16 @@ class LongRevision:
         self.samples: Final[dict[tuple[bool, bool], Change]] = {}  # One change of each kind.
         self.count = self.size = 0
 
-    def add(self, changes: Sequence[Change], pack: Pack) -> None:
+    def add(self, changes: Sequence[Change], pack: Pack) -> int:
+        """Pack these changes, and return the number of new bytes."""
+        before = self.size
         self.count += len(changes)
         self.samples.update({(change.new is None, change.old is UNREAD): change for change in changes})
         for event_filter, events in self.events.items():
             packed = pack(changes, event_filter)
             self.size += sum(map(len, packed))
             events += packed
+        return self.size - before
 
 
 class ChangeBatch:
@@ -472,19 +475,29 @@ class Watchers:
     def _read_in_parts(self, index: WatchIndex, page: RevisionInParts) -> Iterator[int]:
         """Read one revision for the watchers of this index, and queue it. Yields the number of changes of each part."""
         ranges = {watched: LongRevision(watched.watchers) for watched in index}
-        room = self._limits.previous_bytes
+        room, size = self._limits.previous_bytes, 0
         for part in page.parts:
             if all(watcher.ended for watched in ranges for watcher in watched.watchers):
                 return
             found, _ = self._changes_by_range(index, HistoryPage(part, page.upto, page.compact_revision), room)
             previous = {each.key: len(each.old.value) for changes in found.values() for each in changes if each.old}
             room -= sum(previous.values())
+            packed = 0
             for watched, changes in found.items():
-                ranges[watched].add(changes, self._reader.pack)
-                if ranges[watched].size > self._limits.revision_bytes:
-                    del ranges[watched]
+                if packed >= len(part):  # Ranges overlap, and each packs the same changes.
+                    yield packed
+                    packed = 0
+                long = ranges[watched]
+                size += long.add(changes, self._reader.pack)
+                packed += len(changes)
+                if size > self._limits.revision_bytes:
+                    size -= ranges.pop(watched).size
                     index.remove(watched)
-                    self._end_as_compacted(watched.watchers, page.upto + 1)
+                    if long.size > self._limits.revision_bytes:
+                        self._end_as_compacted(watched.watchers, page.upto + 1)
+                    for watcher in watched.watchers:
+                        if not watcher.ended:  # Its range is read again, after the others have freed their memory.
+                            self._mark_unsynced(watcher)
             yield len(part)
         for watched, long in ranges.items():
             watchers = [watcher for watcher in watched.watchers if not watcher.ended]

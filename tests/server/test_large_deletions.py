@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
@@ -124,3 +126,41 @@ def test_a_slow_observer_learns_that_the_key_of_the_leader_is_hidden(world, monk
         do(world, c.LeaseRevoke(1))
     do(world, c.Put(b"n/3", b"later"))
     assert [each.kv.value for each in stream.heard] == [b"old", b"new"]
+
+
+def test_overlapping_watches_share_the_limits_of_a_turn_and_of_memory(world, monkeypatch):
+    watchers, packed, pack = world.watch.watchers, [], world.watch.pack
+    watchers._limits = replace(watchers._limits, history_changes=50, deliveries_per_turn=1, revision_bytes=20_000)
+    world.watch.limits = watchers._limits
+    monkeypatch.setattr(
+        world.watch, "pack", lambda changes, kinds: packed.append(changes[0].key) or pack(changes, kinds)
+    )
+    heard = [watch(world, key=b"k", range_end=b"l%d" % number) for number in range(5)]
+    do(world, c.DeleteRange(**ALL))
+    DeletionSweeper(world.host, world.group).start()
+    while world.group.proposed or world.host.soon:
+        before = len(packed)
+        world.group.decide()
+        world.host.turn()
+        world.deliver()
+        assert len(packed) <= before + 1
+    assert packed.count(KEYS[0]) > len(heard), "the events of all ranges were in memory together"
+    assert all([event.kv.key for event in response.events] == KEYS for _, response in heard)
+
+
+def test_removed_rows_of_the_history_are_not_searched_one_by_one(world, monkeypatch):
+    """In RocksDB, each such search would skip all other removed rows."""
+    scans, pin = [], world.group.pin
+
+    def counting_pin():
+        pinned = pin()
+        return SimpleNamespace(
+            scan=lambda *bounds: scans.append(bounds) or pinned.scan(*bounds), release=pinned.release
+        )
+
+    monkeypatch.setattr(world.group, "pin", counting_pin)
+    do(world, c.DeleteRange(**ALL), c.Compact(3))
+    assert world.settled("/etcdserverpb.Maintenance/HashKV", etcd.HashKVRequest()).status == 0
+    do(world, c.Put(b"other", b""), c.Txn(success=tuple(c.Put(key, b"v") for key in KEYS)), c.Compact(4))
+    do(world, *[c.Sweep()] * 4)
+    assert count(world, revision=4) == 0 and len(scans) < 10

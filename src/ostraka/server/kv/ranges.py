@@ -52,7 +52,7 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer
 from ostraka.sharding.read_memory import MAX_READ_BYTES, SMALL_READ_BYTES, Share
-from ostraka.storage.table.backing import Pair, Pinned
+from ostraka.storage.table.backing import Pair
 from ostraka.translation.operations import txn_response
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.connection import Connection
@@ -382,7 +382,7 @@ class _RangeRead:
         # scans. It needs a pinned view, because the revision may be compacted between them.
         table = member.group.table
         past = query.range_end and 0 < query.revision < revision
-        pinned = _PinnedTable(table, member.group.pin(), member.group.pin()) if past else None
+        pinned = _PinnedTable(member, query.revision) if past else None
         visible = self._visible(pinned or table)
         rows = self._rows_per_check(ROWS_PER_TURN // 4 if past else ROWS_PER_TURN)
         try:
@@ -516,7 +516,7 @@ class _StreamedRead(_RangeRead):
         table = member.group.table
         if rest.revision == revision:
             return (yield from self._send_all(current_rows(self._visible(table), rest.key, rest.range_end)))
-        pinned = _PinnedTable(table, member.group.pin(), member.group.pin())
+        pinned = _PinnedTable(member, rest.revision)
         try:
             rows = rows_at_revision(self._visible(pinned), rest.key, rest.range_end, rest.revision, with_gaps=True)
             return (yield from self._send_all(rows))
@@ -610,16 +610,24 @@ def _take_part(pairs: deque[KeyValue]) -> list[KeyValue]:
 class _PinnedTable:
     """A pinned view of the table at one moment, for reads at an old revision."""
 
-    def __init__(self, table: TableView, rows: Pinned, values: Pinned) -> None:
-        """`rows` and `values` are two views of the same moment: one view can't do two scans at the same time."""
-        self._table: Final = table
-        self._rows: Final = rows
-        self._values: Final = values
+    def __init__(self, member: Member, revision: int) -> None:
+        self._member: Final = member
+        self._revision: Final = revision
+        self._table: Final = member.group.table
+        self._rows: Final = member.group.pin()
+        self._values: Final = member.group.pin()  # One view can't do two scans at the same time.
 
     def get(self, key: bytes) -> bytes | None:
         """A row of the history. Such rows never change, so the pinned view is needed only for deleted rows."""
         found = self._table.get(key)
-        return found if found is not None else next((value for _, value in self._values.scan(key, key + b"\0")), None)
+        if found is not None or self._has_revision():  # A scan for a removed row skips all removed rows after it.
+            return found
+        return next((value for _, value in self._values.scan(key, key + b"\0")), None)
+
+    def _has_revision(self) -> bool:
+        """True if the table itself still has all rows of the revision."""
+        group = self._member.group
+        return group.table is self._table and bool(group.query(ReadStatus()).compact_revision <= self._revision)
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[Pair]:
         return self._rows.scan(start, stop, reverse)

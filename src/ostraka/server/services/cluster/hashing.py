@@ -34,6 +34,7 @@ from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Re
 from ostraka.sharding import steps
 from ostraka.sharding.commands import ListHeldRanges
 from ostraka.storage.table.backing import Pair, Pinned
+from ostraka.storage.table.table import Table
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
 
 ROWS_PER_TURN: Final = 500
@@ -85,7 +86,7 @@ class Hashing:
         add: Add = _add_row  # As members of earlier versions do.
         last = LastCompaction(overview.compact_revision)
         if overview.cluster_version >= VERSION_12:
-            add = partial(_add_change, b"h" + encode_change_id(overview.compact_revision + 1, 0))
+            add = partial(_add_change, self.member.group.table, overview.compact_revision)
             if ask.revision == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
                 last = self.member.query(ReadLastCompaction()) or last
         crc = yield from self._hash_rows(rpc, b"h", b"h" + encode_change_id(revision + 1, 0), add)
@@ -141,17 +142,23 @@ def _add_row(crc: int, row: Pair, pinned: Pinned) -> int:
     return crc32(row[1], crc32(row[0], crc))
 
 
-def _add_change(first_uncompacted: bytes, crc: int, row: Pair, pinned: Pinned) -> int:
+def _add_change(table: Table, compacted: int, crc: int, row: Pair, pinned: Pinned) -> int:
     """Add a change to the sum of two checksums: of the changes since the compaction, and of the newest values.
 
     For the latter, the replaced value is subtracted. So it is the same whether or not a compaction has removed that.
     """
     checksum, version = change_checksum(*row), decode_pair(row[1]).version
-    if row[0] >= first_uncompacted:
+    is_uncompacted = row[0] >= b"h" + encode_change_id(compacted + 1, 0)
+    if is_uncompacted:
         crc += checksum
     if version:
         crc += checksum
     if version != 1:
         key = b"h" + linked_change(row[1])
-        crc -= sum([change_checksum(*replaced) for replaced in pinned.scan(key, key + b"\0")])
+        # A scan for a removed row skips all removed rows after it. So only the rows that a later compaction may have
+        # taken from the table are read from the view.
+        if (replaced := table.peek(key)) is not None:
+            crc -= change_checksum(key, replaced)
+        elif is_uncompacted or key >= b"h" + encode_change_id(compacted, 0):
+            crc -= sum([change_checksum(*each) for each in pinned.scan(key, key + b"\0")])
     return crc % CHECKSUM_MODULUS

@@ -155,6 +155,8 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
     async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url) as client:
         own = flags(tmp_path, "d", f"--join={member.url}")
         assert "no member accepts" in await refusal([*own, "--consensus=multipaxos"])
+        with pytest.raises(errors.ConfigurationError, match="--process-peer-port"):
+            await prepare([*own, "--processes=2", "--process-peer-port=65536"])
         assert "the same --consensus" in caplog.text
         with pytest.raises(errors.Refused, match="printable"):
             await client.call(joining.JOIN, etcd.JoinRequest(name="a\x1b", disk=1))

@@ -311,6 +311,7 @@ def test_a_member_stays_while_a_group_has_no_quorum_without_it(by_hand):
 def test_a_member_stays_while_a_group_needs_another_of_its_processes(by_hand):
     cluster = Five()
     cluster.join(7, machine=2)
+    assert "further processes n7" in refusal_of_members(cluster, 1, 3, 4, 5)
     assert "ostraka node drain" in refusal_of_members(cluster.place(7), 1, 3, 4, 5)
 
 

@@ -17,6 +17,7 @@ from ostraka.client.connections.outcomes import is_temporary
 from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, TlsError, Unauthenticated, Unavailable
 from ostraka.server.connections.sockets import ALL_ADDRESSES
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
+from ostraka.server.data_nodes.processes import process_config
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig, parse_urls
 from ostraka.server.process.server import hello_of
@@ -64,6 +65,8 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
     """Add this node to the cluster, once it is certain that it can take part. Raises OstrakaError, OSError."""
     require_free_ports("--listen-client-urls", config.listen_client_urls)
     require_free_ports("--listen-peer-urls", config.listen_peer_urls)
+    for number in range(2, config.processes + 1):
+        require_free_ports("--process-peer-port", process_config(config, number).listen_peer_urls)
     text = {name: setting.text for name, setting in settings.items() if setting.text}
     user, _, password = text.get("join-user", "").partition(":")
     ca_cert, cert, key = (text.get(f"join-{name}") for name in ("cacert", "cert", "key"))

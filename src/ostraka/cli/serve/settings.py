@@ -142,7 +142,8 @@ def number(setting: Setting, minimum: int = 0) -> int:
     except ValueError:
         value = minimum - 1
     if value < minimum:
-        raise ConfigurationError(f'invalid value "{setting.text}" for {setting.source}: give a whole number')
+        least = f" of at least {minimum}" if minimum > 0 else ""
+        raise ConfigurationError(f'invalid value "{setting.text}" for {setting.source}: give a whole number{least}')
     return value
 
 

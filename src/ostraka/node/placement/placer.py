@@ -139,7 +139,7 @@ class Placer:
     def _member_change_refusal(self, members: Members) -> str:
         """The reason why these can't be the members now, or "". A removed member may be switched off at any time."""
         removed = set(self._catalog.meta.members.everyone()).difference(members.everyone())
-        if not removed or not self.placements.groups:
+        if not removed or not self._is_needed:
             return ""
         overview = self.overview()
         ending = {node for node, view in overview.nodes.items() if view.node.machine in removed}
@@ -150,6 +150,11 @@ class Placer:
                     f"{overview.names(ending.intersection(each.nodes))}; nothing was done; try again when its other "
                     "replicas are complete and running, or first move this one with `ostraka node drain`"
                 )
+        if further := overview.alive(ending - removed):
+            return (
+                f"its further processes {overview.names(further)} would end with this member; nothing was done; first "
+                "remove them with `ostraka node remove`"
+            )
         return ""
 
 

@@ -130,4 +130,4 @@ class ClientsOfAbsentNodes(BucketClients):
 @pytest.mark.parametrize("seed", range(20))
 def test_a_dropped_node_that_returns_breaks_no_rule_of_buckets(seed):
     faults = Random(seed).sample([Losses, Duplicates, Delays, Breaks, Crashes], 1)
-    World(seed, workload=partial(ClientsOfAbsentNodes), nodes=3, data_nodes=1, faults=faults).run()
+    World(seed, workload=lambda *given: ClientsOfAbsentNodes(*given), nodes=3, data_nodes=1, faults=faults).run()

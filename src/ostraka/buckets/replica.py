@@ -92,8 +92,8 @@ class BucketReplica:
         return self.placement is not None and node in self.placement.ring.lost
 
     def has_dropped_all(self, epoch: Count) -> bool:
-        """True if the replica has removed the partitions that it does not own in this epoch."""
-        return self.epoch == epoch and not self.droppings
+        """True if the table has only partitions that the replica owns in this epoch. It gets changes once saved."""
+        return self.epoch == epoch and not self.droppings and self._pending_save() <= self._saved
 
     def set_ring(self, ring: Ring) -> None:
         self.placement = Placement(ring)

@@ -6,6 +6,7 @@ from ostraka.buckets.operations import Add
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Get
 from ostraka.buckets.ring_changes import without_dead
+from ostraka.buckets.state.store import row_key
 from ostraka.database import commands as c
 from ostraka.errors import OutcomeUnknown
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
@@ -109,6 +110,9 @@ def test_a_dropped_node_that_returns_during_the_handover_passes_on_no_write(clus
 def test_a_full_node_hands_over_its_partitions_and_frees_its_disk(cluster):
     node, compactions = cluster.nodes[7], []
     node.keyspaces.placer.reports.space, node.store.compact = lambda: (100, 0), compactions.append
-    cluster.until(lambda: compactions or node.buckets.lack_space(()))
-    assert compactions and node.buckets.driver.replica.data.row(1, cluster.key) is None
+    replica, rows = node.buckets.driver.replica, node.buckets.driver.table
+    while not replica.has_dropped_all(epoch=3):
+        cluster.loop.turn()
+        assert not compactions and not node.buckets.lack_space(()) and cluster.loop.time < 30 * SECOND
+    assert rows.get(row_key(1, cluster.key)) is None and cluster.until(lambda: compactions)
     assert add(cluster, 7, cluster.key) == 2

@@ -129,5 +129,8 @@ class ClientsOfAbsentNodes(BucketClients):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_dropped_node_that_returns_breaks_no_rule_of_buckets(seed):
+    def clients(world, dice):  # A class would be taken for that of a replicated object.
+        return ClientsOfAbsentNodes(world, dice)
+
     faults = Random(seed).sample([Losses, Duplicates, Delays, Breaks, Crashes], 1)
-    World(seed, workload=lambda *given: ClientsOfAbsentNodes(*given), nodes=3, data_nodes=1, faults=faults).run()
+    World(seed, workload=clients, nodes=3, data_nodes=1, faults=faults).run()

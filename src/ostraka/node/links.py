@@ -186,11 +186,13 @@ class Links:
         """Stop if no group of a keyspace has needed this member for `LEAVE_DELAY`; else check again later.
 
         A group without a reachable leader does not need it: removed members may be connected only to each other.
+        No group needs a learner, which remembers its last leader even after its replica was removed.
         """
         if self._host.stopped:
             return
         groups, peers, now = self._keyspace_groups(), self._host.connected, self._host.clock.now()
-        if peers and any(group.leader in peers or group.role == "leader" for group in groups):
+        voting = [group for group in groups if self._identity.member not in group.status().members.learners]
+        if peers and any(group.leader in peers or group.role == "leader" for group in voting):
             last_needed = now
         if groups and now < last_needed + LEAVE_DELAY:
             self._host.clock.call_at(now + LEAVE_CHECK_INTERVAL, partial(self._leave_unless_needed, last_needed))

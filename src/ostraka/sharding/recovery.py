@@ -51,12 +51,13 @@ def propose(group: GroupId, command: Command, persistent: bool = False) -> Work[
             return reply
         except OutcomeUnknown:
             persistent = True
+            continue
         except TimedOut:
             raise
         except NotExecuted:
             if not persistent:
                 raise
-            yield Pause(RETRY_PAUSE)
+        yield Pause(RETRY_PAUSE)  # Within `except`, compiled code would raise that error again if the work is closed.
 
 
 def wait_for_holder(ledger: GroupId, group: GroupId, busy: Busy, age: tuple[Timestamp, TxnId] | None) -> Work[None]:

@@ -10,6 +10,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS
+from ostraka.node.links import LEAVE_DELAY
 from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems
 from ostraka.node.snapshots import group_snapshots
@@ -230,6 +231,17 @@ def test_a_removed_member_is_replaced_at_once(cluster):
     cluster.kill(1)
     cluster.settle()
     assert len(cluster.holders()) == 3
+
+
+def test_a_removed_member_does_not_stay_for_a_replica_that_never_became_a_voter(by_hand, monkeypatch):
+    cluster = Five().place(1, 2, 3)
+    leader, node = cluster.nodes[1].host.groups[GROUP], cluster.nodes[4]
+    change = leader.change_replicas
+    monkeypatch.setattr(leader, "change_replicas", lambda members, done: members.learners and change(members, done))
+    cluster.begin(1, 2, 4)
+    cluster.until(lambda: 4 in cluster.holders() and node.host.groups[GROUP].status().members.learners)
+    node.host.links._leave_unless_needed(node.host.clock.now() - LEAVE_DELAY)
+    assert "was removed" in str(node.failures[0])
 
 
 def test_a_removed_member_hands_its_group_to_the_last_one(cluster):

@@ -105,6 +105,8 @@ class NodeChanges(RecurringFault):
     def end(self, world: World) -> None:
         super().end(world)
         world.network.heal()
+        for node in world.nodes:  # After `Silence`, they may not know of their links, and would refuse a new member.
+            world.at(world.now, partial(world.network.dial_again, node))
 
 
 class Replacement:

@@ -16,7 +16,9 @@ from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.routes import Done
+from ostraka.sharding.coordinator import Committed
 from ostraka.sharding.permissions import permitted
+from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Work
 
 if TYPE_CHECKING:
@@ -32,6 +34,8 @@ class PermissionChanges:
         self._world: Final = world
         self._dice: Final = dice
         self._acknowledged = 0  # The newest version of users and roles whose change was acknowledged.
+        self._clock = 0  # The newest commit timestamp at the last acknowledgement.
+        self._ledger = -1  # The ledger of the served keyspace.
         self._number = 0
         self._interval: Final = world.paced(CHANGE_INTERVAL)
 
@@ -45,10 +49,12 @@ class PermissionChanges:
 
     def serve(self, node: int, keyspace: OpenKeyspace, work: Work[Any], done: Done) -> None:
         """Run a client's work at a node, which knows the users and roles of its own state."""
-        before, version = self._acknowledged, self._auth(node).version
+        before, clock, version = self._acknowledged, self._clock, self._auth(node).version
+        self._ledger = keyspace.keyspace.ledger
 
         def check(result: Any, error: OstrakaError | None) -> None:
-            if error is None:
+            is_repeated = isinstance(result, Committed) and result.timestamp <= clock  # An earlier call has committed.
+            if error is None and not is_repeated:
                 assert version >= before, f"n{node} used version {version} after {before} was acknowledged"
             done(result, error)
 
@@ -84,4 +90,7 @@ class PermissionChanges:
 
     def _acknowledge(self, version: int) -> None:
         self._acknowledged = max(self._acknowledged, version)
+        for host in [each.host for each in self._world.members.values()]:
+            if host is not None and (ledger := host.groups.get(self._ledger)) is not None:
+                self._clock = max(self._clock, ledger.query(READ_CLOCK).timestamp)
         self._world.counts["a change of users"] += 1

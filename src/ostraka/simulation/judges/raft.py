@@ -11,6 +11,7 @@ from ostraka.consensus.raft.messages import ReadAnswer
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
 from ostraka.model.ids import Index, NodeId, Position
+from ostraka.model.requests import Members
 from ostraka.simulation.judges.persistence_check import PersistenceCheck
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ class RaftJudge:
         self._world: Final = world
         self._last: Final[dict[NodeId, Position]] = {}  # The last log position of each running process.
         self._rollbacks: Final[dict[NodeId, _Rollback]] = {}  # Not yet noticed by their members.
+        self._configurations: Final[dict[Index, Members]] = {}  # By commit index.
         self._persistence: Final = PersistenceCheck()
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all
@@ -74,7 +76,15 @@ class RaftJudge:
         self._invariants.observe(replica)
         self._check_leases(node, replica)
         self._check_rollback(node, replica)
+        self._check_configuration(node, replica)
         _check_removal(node, replica)
+
+    def _check_configuration(self, node: NodeId, replica: Replica) -> None:
+        """Check that all replicas have the same configuration at a committed index, from the log or from a snapshot."""
+        committed = [members for index, members in replica.configurations if 0 < index <= replica.commit]
+        if committed:
+            first = self._configurations.setdefault(replica.commit, committed[-1])
+            assert first == committed[-1], f"n{node} has {committed[-1]} at {replica.commit}, and others {first}"
 
     def _check_rollback(self, node: NodeId, replica: Replica) -> None:
         """Check that a leader counts no acknowledgement of a follower with an older disk, until it has told it."""

@@ -16,13 +16,12 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from ostraka.simulation.judges.replay import Replay
 from ostraka.simulation.workloads.histories import HISTORIES
-from tests.seeds import IS_SOAK
 
 
 @pytest.mark.parametrize("workload", HISTORIES)
 def test_the_history_passes_its_checker(workload: str) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(14 if IS_SOAK else 7):
+    for seed in range(14):
         world = World(seed, workload=workload)
         world.run()
         counts += world.counts

@@ -208,6 +208,17 @@ async def test_an_unreferenced_watch_is_ended(endpoint: str) -> None:
 
 
 @needs_server
+def test_a_watch_outlives_the_last_reference_to_its_client(endpoint: str) -> None:
+    client = Client(endpoint)
+    changes, inner = client.watch("w"), client._wrapped
+    del client
+    with Client(endpoint) as other:
+        other.put("w", "1")
+    assert next(changes).value == b"1"
+    changes._thread.wait(inner.close())
+
+
+@needs_server
 async def test_closing_ends_the_iteration(endpoint: str) -> None:
     async with AsyncClient([endpoint]) as client:
         changes = client.watch("w")

@@ -6,10 +6,9 @@ import inspect
 import os
 import ssl
 import time
-import weakref
 from collections.abc import Callable, Sequence
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, Self, TypeVar, overload
 
 from ostraka.client.asynchronous import AsyncClient
 from ostraka.client.kv import PAGE, AsyncBasicKV, AsyncKV, AsyncScan
@@ -18,7 +17,7 @@ from ostraka.client.locks import AsyncElection, AsyncLeadership, AsyncLock, Asyn
 from ostraka.client.operations import BoundTxn, Key
 from ostraka.client.results import TxnResult
 from ostraka.client.session import AsyncSession
-from ostraka.client.threads import BlockingContext, BlockingWrapper, blocking, loop_thread
+from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare, blocking
 from ostraka.client.transactions import Answer, Arguments, AsyncTransaction, Attempts
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict
@@ -315,8 +314,7 @@ class Client(KV[AsyncClient]):
             password=password,
             token=token,
         )
-        super().__init__(client, loop_thread())
-        self._leave_thread: Final = weakref.finalize(self, self._thread.leave)
+        super().__init__(client, ThreadShare())
 
     def __enter__(self) -> Self:
         return self
@@ -331,9 +329,9 @@ class Client(KV[AsyncClient]):
 
     def close(self) -> None:
         """Close all connections: pending calls end, and no more can be made."""
-        if self._leave_thread.alive:
+        if self._thread.leave.alive:
             self._thread.wait(self._wrapped.close())
-            self._leave_thread()
+            self._thread.leave()
 
     def session(self, *, consistency: str = "", max_staleness: float = 0.0, token: str = "") -> Session:
         """A session: its writes are retried until their outcome is known, and executed once.

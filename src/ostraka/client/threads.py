@@ -15,6 +15,7 @@ import concurrent.futures
 import contextlib
 import os
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import wraps
@@ -182,10 +183,19 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
+class ThreadShare:
+    """One client's use of the thread. It ends with `leave`, or when the client and all its objects are unreferenced."""
+
+    def __init__(self) -> None:
+        thread = loop_thread()
+        self.wait: Final = thread.wait
+        self.leave: Final = weakref.finalize(self, thread.leave)
+
+
 class BlockingWrapper(Generic[Original]):
     """Base of the blocking classes. `_wrapped`: the object for asyncio, which is used only in the event loop."""
 
-    def __init__(self, wrapped: Original, thread: LoopThread) -> None:
+    def __init__(self, wrapped: Original, thread: ThreadShare) -> None:
         self._wrapped: Final = wrapped
         self._thread: Final = thread
 

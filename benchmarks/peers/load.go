@@ -117,7 +117,7 @@ func (s *system) slice(w work, seconds float64) (r result) {
 	}
 	for i := range w.clients {
 		l, a := links[i%len(links)], &call{op: w.op}
-		transact := s.transactions(l, among)
+		transact := s.transactions(l, i, among)
 		all.Go(func() {
 			t.loop(begin, seconds, func() error {
 				if w.op == opCommit {

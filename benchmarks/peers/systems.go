@@ -24,6 +24,7 @@ type system struct {
 	members   []*exec.Cmd
 	commits   int // Of the hot keys; doubts are those with an unknown outcome.
 	doubts    int
+	isHot     []map[string]bool // The hot keys that each of Ostraka's clients remembers, also between slices.
 }
 
 func address(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }
@@ -216,6 +217,6 @@ func (s *system) start() {
 			check(<-calls[n].done)
 		}
 	}
-	transact := s.transactions(l, keys) // A new cluster of Ostraka refuses them until it has chosen its version.
+	transact := s.transactions(l, 0, keys) // A new cluster of Ostraka refuses them until it has chosen its version.
 	check(retry(time.Minute, func() error { _, err := transact(); return err }))
 }

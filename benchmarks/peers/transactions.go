@@ -9,10 +9,13 @@ import (
 )
 
 // transactions returns the function that runs the next transaction of one caller, and counts its conflicts.
-func (s *system) transactions(l *link, among []string) func() (int, error) {
+func (s *system) transactions(l *link, caller int, among []string) func() (int, error) {
 	run := (&comparing{link: l}).run
 	if strings.HasPrefix(s.name, "ostraka") {
-		run = (&reserving{link: l, isSharded: s.name == "ostraka-sharded", isHot: map[string]bool{}}).run
+		for len(s.isHot) <= caller {
+			s.isHot = append(s.isHot, map[string]bool{})
+		}
+		run = (&reserving{link: l, isSharded: s.name == "ostraka-sharded", isHot: s.isHot[caller]}).run
 	}
 	return func() (int, error) {
 		i := rand.IntN(len(among))

@@ -37,7 +37,7 @@ ROWS = (
     *(Row(f"serializable-get-{callers}", "serializable-get", callers) for callers in (64, 256)),
     Row("txn-64", "txn", 64),
     Row("mix-64", "mix", 64),
-    *(Row(f"untuned-put-{callers}", "put", callers, UNTUNED) for callers in (1, 16, 256)),
+    *(Row(f"untuned-put-{callers}", "put", callers, UNTUNED) for callers in (16, 256)),
     *(Row(f"{setting}-{do}-64", do, 64, setting) for setting in SETTINGS[1:] for do in ("put", "get")),
 )
 

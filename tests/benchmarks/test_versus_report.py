@@ -120,7 +120,7 @@ def test_the_rows_are_those_of_the_documentation() -> None:
         *(("", "serializable-get", callers) for callers in (64, 256)),
         ("", "txn", 64),
         ("", "mix", 64),
-        *(("untuned", "put", callers) for callers in (1, 16, 256)),
+        *(("untuned", "put", callers) for callers in (16, 256)),
         *((setting, do, 64) for setting in ("untuned", "tls", "users", "sharded") for do in ("put", "get")),
     ]
     assert parse_rows("users-get-64,put-1") == (ROWS[-3], ROWS[0])

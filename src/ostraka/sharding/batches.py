@@ -46,8 +46,8 @@ MAX_BATCH_BYTES: Final = 256 << 10
 
 MIN_TICKETS_TO_WAIT: Final = 8
 """The next batch waits for earlier ones only while they have at least this many transactions."""
-MAX_BATCH_WAIT: Final[Duration] = 200 * MILLISECOND
-"""The maximum length of this wait."""
+MAX_BATCH_WAIT: Final[Duration] = 1000 * MILLISECOND
+"""The maximum length of this wait. A shorter one would split the batches of an overloaded node, and slow it further."""
 
 MAX_CALLER_WAIT: Final[Duration] = 40 * MILLISECOND
 """The maximum wait for the next requests of a batch's callers. It is below `RESOLVE_TIMEOUT`."""

@@ -95,7 +95,7 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
                 node.process.send_signal(signal.SIGUSR2)
         if options.megabytes > 0:
             fill(cluster, options.megabytes * 8, 128 << 10, 4)
-            time.sleep(3 * SETTLING_SECONDS)
+            time.sleep(SETTLING_SECONDS)
             figures["largest data directory, MiB"] = max(
                 megabytes(cluster.directory / each.name) for each in cluster.nodes
             )
@@ -118,6 +118,7 @@ def figures_of(driver: Driver, row: Row, cluster: Cluster) -> dict[str, float]:
         print(f"{row.name} on {len(cluster.nodes)} nodes is void: {sample.void}")
         return {}
     capacity = 1e6 / sample.per_operation(max(sample.node_cpu_us))
+    print(f"{len(cluster.nodes)} nodes, {row.name}: {capacity:,.0f} ({sample.cpu:.0f} µs)", file=sys.stderr)
     return {f"{row.name}: capacity": capacity, f"{row.name}: CPU µs of all nodes": sample.cpu}
 
 

@@ -117,6 +117,7 @@ class LiveData:
         """The size of the rows between these keys, including both, without compression."""
         options: Any = rocksdict.ReadOptions()  # rocksdict's stub declares `fill_cache` without its parameter.
         options.fill_cache(False)
+        options.set_background_purge_on_iterator_cleanup(True)  # Or files are deleted with the interpreter lock.
         found = pause_at = 0
         with contextlib.suppress(Exception):  # Calls that need a damaged block report it.
             for key, value in family.items(from_key=first, read_opt=options):

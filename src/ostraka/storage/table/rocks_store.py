@@ -333,9 +333,10 @@ class _Cursor:
     def __init__(self, family: Any, end: bytes | None = None) -> None:
         """`end`: the key at which all scans end. Without it, a scan also skips all deleted rows that follow its end."""
         self._end: Final = end  # RocksDB points into these bytes, and rocksdict does not keep them alive.
-        options = None
+        options = rocksdict.ReadOptions()
+        # Otherwise the event loop deletes the files that a compaction has replaced during the scan: 0.2 s for 300 MB.
+        options.set_background_purge_on_iterator_cleanup(True)
         if end is not None:
-            options = rocksdict.ReadOptions()
             options.set_iterate_upper_bound(end)
         self._iterator: Final = family.iter(options)
         self._scans = 0

@@ -203,6 +203,15 @@ def test_a_full_lease_refuses_keys_and_ends_at_one_revision(keyspace, monkeypatc
     assert len(lead(keyspace, 5)) == 1 and values(keyspace) == {}
 
 
+def test_a_late_copy_of_a_request_that_a_full_lease_has_refused_writes_nothing(keyspace, monkeypatch):
+    run, execute = keyspace.run, keyspace.coordinator.execute
+    put, request = Put(b"late", b"", 7), SessionRequest(run(propose(LEDGER, BeginSession(1))).client, 1, 0, "")
+    with monkeypatch.context() as full:
+        full.setattr(registry, "MAX_LEASE_BYTES", 110)
+        assert run(execute(put, request)) == registry.LEASE_FULL
+    assert run(execute(put, request)) == registry.LEASE_FULL and b"late" not in values(keyspace)
+
+
 def test_a_late_count_does_not_concern_a_new_lease_with_the_same_id(keyspace):
     old = keyspace.groups[LEDGER].query(ReadLeases((7,)))[7].size
     keyspace.run(keyspace.coordinator.leases.revoke(7))

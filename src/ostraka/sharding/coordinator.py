@@ -294,6 +294,8 @@ class Coordinator:
             return reply.result
         if reply == LEASE_FULL and (yield from self.leases.find_room(terms)):
             return Outcome(ABORTED)
+        if reply == LEASE_FULL and session is not None:  # A late repetition could find room.
+            return (yield from self.leases.refuse_in_session(session, LEASE_FULL))
         return Outcome(ABORTED) if reply == LEASE_NOT_FOUND else _result(response, reply)
 
     def commit(

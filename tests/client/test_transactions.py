@@ -325,6 +325,12 @@ async def test_a_server_without_sharded_keyspaces_is_not_used_for_one() -> None:
         AsyncClient(keyspace="a\n")
 
 
+@pytest.mark.parametrize("keyspace", [None, b"orders", 7])
+def test_the_name_of_a_keyspace_must_be_text(keyspace) -> None:
+    with pytest.raises(TypeError, match="omit it for the default keyspace"):
+        AsyncClient(keyspace=keyspace)
+
+
 # ---- Repeated functions ----------------------------------------------------------------------------------------------
 
 

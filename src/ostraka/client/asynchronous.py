@@ -96,10 +96,9 @@ class AsyncClient(AsyncKV):
         login = Login(user, password, token) if user or password or token else None
         if login is not None and cluster_keys is not None:
             raise ValueError("PBFT clusters have no users: omit user, password and token")
+        _check_keyspace_name(keyspace)
         if keyspace and cluster_keys is not None:
             raise ValueError("PBFT clusters have only the default keyspace: omit keyspace")
-        if not keyspace.isascii() or not keyspace.isprintable():
-            raise ValueError(f"{keyspace!r} is not the name of a keyspace: it contains invalid characters")
         uses_tls = ca_cert or cert or cert_key or server_name or verify is not True
         tls = Tls(ca_cert, cert, cert_key, server_name, verify) if uses_tls else None
         self._calls = (
@@ -342,6 +341,13 @@ class AsyncClient(AsyncKV):
             await asyncio.sleep(self._sync_every)
             with contextlib.suppress(OstrakaError):  # The known endpoints are used until the next attempt.
                 await self.sync()
+
+
+def _check_keyspace_name(keyspace: object) -> None:
+    if not isinstance(keyspace, str):  # None may come from a missing setting, and must not choose other keys.
+        raise TypeError(f"keyspace takes a name as str, not {keyspace!r}: omit it for the default keyspace")
+    if not keyspace.isascii() or not keyspace.isprintable():
+        raise ValueError(f"{keyspace!r} is not the name of a keyspace: it contains invalid characters")
 
 
 def create_quorum_calls(endpoints: Endpoints, timeout: float, cluster_keys: str | os.PathLike[str]) -> Calls:

@@ -55,7 +55,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 def create_keyspace(endpoint: str, splits: list[bytes], replicas: int = 0) -> None:
     """Create the keyspace `sharded`, with three groups."""
     request = etcd.KeyspaceCreateRequest(name="sharded", sharded=True, data_groups=3, splits=splits, replicas=replicas)
-    with Client(endpoint) as client, Client(endpoint, keyspace="sharded") as sharded:
+    with Client(endpoint, timeout=60) as client, Client(endpoint, timeout=60, keyspace="sharded") as sharded:
         client.call("/ostraka.v1.Keyspaces/Create", request)
         sharded.get_prefix("")
 

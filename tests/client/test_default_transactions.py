@@ -11,6 +11,7 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, transactions
 from ostraka.client.connections.calls import Calls
 from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
+from tests.conftest import CONSENSUS
 
 pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
 
@@ -102,7 +103,7 @@ async def test_transactions_on_one_key_wait_for_each_other(endpoint):
     assert max(runs.values()) <= 4, runs
 
 
-@pytest.mark.parametrize("is_sharded", [False, True])
+@pytest.mark.parametrize("is_sharded", [False] if CONSENSUS == "pbft" else [False, True])
 def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
     client, endpoint, is_sharded, monkeypatch
 ):
@@ -124,7 +125,7 @@ def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
         return " ".join(each for each in calls if each not in ("Put", "Register"))
 
     if is_sharded:
-        client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="hot", sharded=True))
+        client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="hot", sharded=True), timeout=30)
     monkeypatch.setattr(Calls, "unary", record)
     with Client(endpoint, timeout=30, keyspace="hot" if is_sharded else "") as own:
         own.put("k", "")

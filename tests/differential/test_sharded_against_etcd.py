@@ -110,7 +110,7 @@ def test_leases_elections_and_locks_have_the_same_transcript_as_with_etcd(sides)
 
 def revisions_with_changes(endpoint):
     found = {1}
-    with Client(endpoint, keyspace="sharded") as client:
+    with Client(endpoint, timeout=60, keyspace="sharded") as client:
         last = client.put("last", "").revision
         for event in client.watch(prefix="", start_revision=1):
             found.add(event.revision)

@@ -122,13 +122,15 @@ async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp
         for number in range(3):
             await old.put(f"large/{number}" + "k" * 900_000, "")
         await old.delete(prefix="large/")  # etcd sends this revision in fragments.
+        while not lossy.lost_answers + lossy.lost_questions:  # A busy machine sends fewer and larger pieces.
+            await old.put("k", "more")
+            await site.equal(*followers)
         watch = await site.client([address.endpoint]).watch(prefix="")
         first = (await old.put("k", "old")).revision
         await site.equal(*followers)
         await old.compact(first - 1)
 
         lossy.one_in = 0
-        assert lossy.lost_answers + lossy.lost_questions
         for each in followers:  # With such quick polls, they might take a busy switch for a dead one.
             await stop(each)
         await Switchover(site.copier(), 30).run()
@@ -296,8 +298,9 @@ async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tm
 
         with pytest.raises(OutcomeUnknown, match="may still refuse writes"):
             await switch_with(copier := site.copier(), die)
-        source, follower = site.copier().source, site.follow()
+        source = site.copier().source
         assert await source.alarms() == {copier.alarm}
+        follower = site.follow()
         for alarm in (1, copier.alarm):  # Another's alarm stays. The switch's own one is also cleared if it is late.
             await source.set_alarm(alarm, True)
             while await source.alarms() != {1}:
@@ -382,7 +385,9 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
             *[0] * 4,
         ]
         assert copier.process.wait(30) == 0
-        assert main(["keyspace", "create", "orders", "--sharded", "--endpoints", *new.endpoints]) == 0
+        assert (
+            main(["keyspace", "create", "orders", "--sharded", "--timeout", "30", "--endpoints", *new.endpoints]) == 0
+        )
         copier.launch([*SERVE[:-1], *stand_by])
         for value in ("first", "second"):
             new.put("k", value)

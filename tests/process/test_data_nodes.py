@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster, free_ports
-from tests.process.conftest import FAST
 from tests.process.recorder import until
 
 
@@ -28,17 +28,21 @@ def has_ended(pid):
 
 @pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="needs Linux")
 def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
-    flags = (*FAST, "--processes=2", f"--process-peer-port={free_ports(1)[0]}")
+    flags = ("--processes=2", f"--process-peer-port={free_ports(1)[0]}")
     with Cluster(tmp_path, 1, flags=flags) as cluster:
         cluster.start()
         [node] = cluster.nodes
 
+        def is_served():
+            with suppress(ConnectionError):  # The port is not open yet, or the killed process had the connection.
+                return node.fetch("/metrics?process=2")[0] == 200
+
         def second_process():
-            until(lambda: node.fetch("/metrics?process=2")[0] == 200, "the second process serves", cluster)
+            until(is_served, "the second process serves", cluster)
             return children(node.pid)[0]
 
         def is_forwarded():
-            with Client(node.endpoint) as client:
+            with Client(node.endpoint, timeout=60) as client:
                 client.put("k", "v")
                 assert client.status().leads
             assert "\netcd_server_is_leader 1" in node.fetch("/metrics")[1]

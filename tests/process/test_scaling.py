@@ -29,12 +29,12 @@ def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
         member = cluster.nodes[0]
         run("keyspace", "create", "orders", "--sharded", "--groups", "1", "--replicas", "3")
         assert "too few machines" in run("node", "drain", member.name, code=1)
+        run("keyspace", "update", "orders", "--replicas", "2")  # Later, it could remove the member's replica.
         cluster.add_data_node(flags=["--quota-backend-bytes", "200000"])
         second = cluster.add_data_node()
         cluster.await_ready()
-        assert main(["status", "--endpoints", second.endpoint, "-o", "json"]) == 0
+        assert main(["status", "--endpoints", second.endpoint, "--timeout", "30", "-o", "json"]) == 0
         assert json.loads(capsys.readouterr().out)[0]["name"] == "d2"
-        run("keyspace", "update", "orders", "--replicas", "2")
         shown = run("node", "drain", member.name)
         assert shown.startswith("replicas left: ") and shown.endswith("is drained\n")
         wait_for_replicas_on("d1", "d2")

@@ -7,8 +7,10 @@ from ostraka.backup.contents import lease_ttls, newest_pairs, open_backup
 from ostraka.backup.recovery.survivors import Survivor
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
+from ostraka.harness.cluster import Cluster
 from ostraka.model.placement import PlacedReplica
 from tests.conftest import CONSENSUS
+from tests.process.recorder import until
 
 PAIRS = {b"%c%d" % (first, number): b"%d" % number * 300_000 for number in range(3) for first in b"xka"}
 
@@ -17,14 +19,35 @@ def saved_pairs(path):
     return {pair.key: pair.value for pair in newest_pairs(open_backup(path))}
 
 
+def run(node, *words):
+    return main([*words, "--endpoints", node.endpoint, "--timeout", "60"])
+
+
+def connect(node):
+    return Client(node.endpoint, keyspace="orders", timeout=60)
+
+
+def has_one_group_on_each_node(member):
+    with Client(member.endpoint, timeout=60) as client:
+        return all(each.replicas == 1 for each in client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes)
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """It has the default timeouts. With shorter ones, the nodes of a busy machine count as silent, and get no group."""
+    with Cluster(tmp_path / "cluster", 1, consensus=CONSENSUS) as made:
+        made.start()
+        yield made
+
+
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT has no sharded keyspaces")
-def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp_path, capsys, monkeypatch):
-    cluster = start(1)
+def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(cluster, tmp_path, capsys, monkeypatch):
     (member,), first, second = cluster.nodes, cluster.add_data_node(), cluster.add_data_node()
     cluster.await_ready()
     create = ["keyspace", "create", "orders", "--sharded", "--replicas", "1", "--groups", "3", "--split", "h", "p"]
-    assert main([*create, "--endpoints", member.endpoint]) == 0
-    with Client([first.endpoint], keyspace="orders") as writer, Client([second.endpoint], keyspace="orders") as reader:
+    assert run(member, *create) == 0
+    until(lambda: has_one_group_on_each_node(member), "the groups are spread", cluster)
+    with connect(first) as writer, connect(second) as reader:
         with reader.watch(b"a", b"z") as watch:
             for key, value in PAIRS.items():
                 writer.put(key, value)
@@ -35,13 +58,11 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(start, tmp
         shown = reader.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name="orders"))
         assert len({each.group for each in shown.ranges}) == len(shown.groups) == 3, "the dashboard shows this"
         writer.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=-7, TTL=600))
-    assert (
-        main(["snapshot", "save", str(tmp_path / "o.db"), "--keyspace", "orders", "--endpoints", first.endpoint]) == 0
-    )
+    assert run(first, "snapshot", "save", str(tmp_path / "o.db"), "--keyspace", "orders") == 0
     assert saved_pairs(tmp_path / "o.db") == PAIRS
 
-    assert main(["node", "drain", second.name, "--endpoints", member.endpoint]) == 0  # Its group gets another log.
-    with Client([second.endpoint], keyspace="orders") as client, client.transaction() as transaction:
+    assert run(member, "node", "drain", second.name) == 0  # Its group gets another log.
+    with connect(second) as client, client.transaction() as transaction:
         for key in PAIRS:
             transaction.put(key, b"moved")
     for node in cluster.all_nodes:

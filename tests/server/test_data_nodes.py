@@ -15,6 +15,7 @@ from ostraka.cli.serve.command import build, configure
 from ostraka.cli.serve.join import join
 from ostraka.cli.serve.settings import read_settings
 from ostraka.client import AsyncClient
+from ostraka.client.connections import calls
 from ostraka.database import commands as c
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
@@ -33,11 +34,16 @@ from .test_listener import TEST_TIMEOUT, in_loop
 PUT = "/etcdserverpb.KV/Put"
 
 
+@pytest.fixture(autouse=True)
+def patient_forwarding(monkeypatch):
+    """All nodes share one loop. So its delay on a busy machine would look like the silence of a member."""
+    monkeypatch.setattr(forwarding, "SILENT_TIMEOUTS", 1000)
+
+
 def flags(directory, name, *more, scheme="http"):
     client, peer = (f"{scheme}://127.0.0.1:{port}" for port in free_ports(2))
     urls = f"--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer}"
-    fast = "--heartbeat-interval=20 --election-timeout=200 --bcrypt-cost=4"
-    own = f"--name={name} {urls} --initial-advertise-peer-urls={peer} {fast}"
+    own = f"--name={name} {urls} --initial-advertise-peer-urls={peer} --bcrypt-cost=4"
     return [f"--data-dir={directory / name}", *own.split(), *more]
 
 
@@ -74,11 +80,11 @@ async def call(client, path, **fields):
 
 
 @in_loop
-async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path):
+async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path, monkeypatch):
     async with running(flags(tmp_path, "m", "--zone=west")) as member:
         own = flags(tmp_path, "d", f"--join={member.url}", "--zone=east")
-        async with running(own) as node, AsyncClient(node.url) as client:
-            async with client.watch("k", start_revision=1) as watch, client.lock("lock"):
+        async with running(own) as node, AsyncClient(node.url, timeout=TEST_TIMEOUT) as client:
+            async with client.watch("k", start_revision=1) as watch, client.lock("lock", ttl=TEST_TIMEOUT):
                 for _ in range(8):  # More than the window of a stream.
                     await client.put("k", bytes(1 << 20))
                 assert [len((await anext(watch)).value) for _ in range(8)] == [1 << 20] * 8
@@ -88,11 +94,12 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
             assert node.host.store.reference(b"h") is not None, "its table would store each large value twice"
             assert [each.name for each in await client.members()] == ["m"]
             await call(client, "/ostraka.v1.Keyspaces/Create", name="orders", sharded=True, data_groups=1)
-            async with AsyncClient(node.url, keyspace="orders") as orders:
+            async with AsyncClient(node.url, timeout=TEST_TIMEOUT, keyspace="orders") as orders:
                 await orders.put("a", "1")
                 assert (await orders.get("a")).value == b"1"
             assert {each.name: each.zone for each in node.group.query(c.ListNodes())} == {"m": "west", "d": "east"}
-    async with running(own) as node, AsyncClient(node.url, timeout=0.5) as client:
+    monkeypatch.setattr(calls, "FIRST_RETRY_PAUSE", TEST_TIMEOUT)  # A retry near the deadline has an unknown outcome.
+    async with running(own) as node, AsyncClient(node.url, timeout=TEST_TIMEOUT) as client:
         assert node.keyspaces.get("orders")
         with pytest.raises(errors.NotExecuted):
             await call(client, PUT, key=b"k")
@@ -109,10 +116,10 @@ async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monke
         await call(client, PUT, key=b"k")
         for protocol in member.listener.grpc:
             protocol.transport.pause_reading()
-        monkeypatch.setattr(forwarding, "SILENT_TIMEOUTS", 1)
-        with pytest.raises(errors.OutcomeUnknown, match="does not answer"):
-            await call(client, PUT, key=b"k")
-        monkeypatch.undo()
+        with monkeypatch.context() as impatient:
+            impatient.setattr(forwarding, "SILENT_TIMEOUTS", 1)
+            with pytest.raises(errors.OutcomeUnknown, match="does not answer"):
+                await call(client, PUT, key=b"k")
         assert (await call(client, PUT, key=b"k")).header.revision == 3
         for protocol in list(member.listener.grpc):
             protocol.abort()
@@ -152,7 +159,7 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
 @in_loop
 async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(bootstrap, "JOIN_TIMEOUT", 0)
-    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url) as client:
+    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=TEST_TIMEOUT) as client:
         own = flags(tmp_path, "d", f"--join={member.url}")
         assert "no member accepts" in await refusal([*own, "--consensus=multipaxos"])
         with pytest.raises(errors.ConfigurationError, match="--process-peer-port"):
@@ -174,7 +181,9 @@ async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
     tls = [f"--{prefix}{flag}" for prefix in ("", "peer-") for flag in both]
 
     def connect(server, files, **login):
-        return AsyncClient(server.url, ca_cert=ca.ca_file, cert=files[0], cert_key=files[1], **login)
+        return AsyncClient(
+            server.url, timeout=TEST_TIMEOUT, ca_cert=ca.ca_file, cert=files[0], cert_key=files[1], **login
+        )
 
     async with running(flags(tmp_path, "m", *tls, scheme="https")) as member, connect(member, ann) as client:
         await call(client, "/etcdserverpb.Auth/UserAdd", name="root", password="a:b")

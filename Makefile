@@ -93,7 +93,7 @@ bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/scale_out.py
 	$(BIN)/python benchmarks/many_nodes.py
 	benchmarks/peers/build.sh $(PEERS)
-	$(RUN_PEERS) -rows '^put (1|256)$$|hot' bench
+	$(RUN_PEERS) -rows '^put (1|256)$$|hot' -secs 0.4 -rounds 9 bench
 	$(RUN_PEERS) -systems ostraka,etcd,floor tail
 	$(COMPILED)/bin/python benchmarks/pauses.py
 

@@ -91,6 +91,8 @@ class Network:
 
     def connect(self, members, configured=0):
         self.members = members
+        if self in self.cluster.cut_off.values():
+            return
         for other in self.cluster.networks.values():
             linked = other is not self and self.node in other.members and other.node in members
             for one, peer in ((self, other.node), (other, self.node)):

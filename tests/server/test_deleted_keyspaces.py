@@ -27,6 +27,7 @@ from .test_sharded_keyspaces import COMMIT, CREATE, GET, PUT, RANGE, REQUEST_ID,
 
 DELETE = "/ostraka.v1.Keyspaces/Delete"
 NAMED = etcd.KeyspaceDeleteRequest(name="orders")
+FORCED = etcd.KeyspaceDeleteRequest(name="orders", force=True)
 NEW = etcd.KeyspaceCreateRequest(name="orders", sharded=True, splits=[b"m"])
 
 
@@ -98,6 +99,25 @@ def test_a_member_that_has_not_applied_the_deletion_answers_no_call(cluster):
     commit = etcd.CommitRequest(request=REQUEST_ID, writes=[{"key": b"k"}])
     for path, request in ((PUT, SET), (PUT, etcd.PutRequest(key=b"z")), (COMMIT, commit), (RANGE, GET)):
         assert lagging.end(path, request) == Status.UNAVAILABLE, path
+
+
+def test_a_forced_deletion_closes_a_ledger_that_has_its_quorum(cluster):
+    leader = cluster.leader(DEFAULT_GROUP)
+    lagging = Served(cluster, leader.number % 3 + 1)
+    lagging.node.default.received = lambda sender, message: None
+    for node in cluster.nodes.values():
+        hold_flushes(node)
+    assert Served(cluster, leader.number).end(DELETE, FORCED).HasField("header")
+    cluster.wait(2)
+    assert lagging.end(PUT, SET) == Status.UNAVAILABLE
+
+
+def test_a_forced_deletion_needs_no_answer_of_the_ledger(cluster):
+    for node in cluster.nodes.values():
+        node.host.groups[node.keyspaces.known()[0].ledger].received = lambda sender, message: None
+    assert Served(cluster, 1).end(DELETE, FORCED).HasField("header")
+    cluster.wait(6)
+    assert not any(node.keyspaces.known() or node.failures for node in cluster.nodes.values())
 
 
 def test_no_revision_of_a_deleted_keyspace_is_valid_in_the_new_one(cluster):

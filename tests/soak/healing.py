@@ -1,6 +1,7 @@
 """A cluster that looks after itself: full and dead nodes, and servers with several processes. Run it with pytest."""
 
 import json
+import re
 import signal
 import time
 from functools import partial
@@ -12,10 +13,6 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import NoSpace
 from ostraka.harness.cluster import Cluster, free_ports
-from ostraka.model.ids import SECOND
-from ostraka.simulation.cluster.world import World
-from ostraka.simulation.faults.faults import Breaks, Crashes, Delays, Duplicates, Losses
-from ostraka.simulation.workloads.buckets import BucketClients
 from tests.process.test_data_nodes import children, has_ended
 
 
@@ -94,9 +91,9 @@ def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, cap
             time.sleep(3)
             client.put("default", "v")
         dying.kill()
+        operator.until(lambda nodes: nodes["d1"]["state"] == "dead" and "replicas" not in nodes["d1"])
+        operator.run(re.search(r"bucket ring --drop \w+", operator.run("doctor", code=1))[0])
         operator.until(lambda nodes: is_empty(nodes["d1"]))
-        cluster.launch(dying)
-        operator.until(lambda nodes: not is_empty(nodes["d1"]))
 
 
 def test_drains_that_can_not_end_say_why(tmp_path, capsys):
@@ -109,28 +106,3 @@ def test_drains_that_can_not_end_say_why(tmp_path, capsys):
         operator.until(lambda nodes: nodes["d1"]["state"] == "silent")
         shown = operator.run(f"node drain {cluster.nodes[0].name}", code=1)
         assert "the node is not drained" in shown and "d1 does not answer" in shown
-
-
-class ClientsOfAbsentNodes(BucketClients):
-    """One node is cut off until about the time when it is dropped, or joins again."""
-
-    def __init__(self, world, dice):
-        super().__init__(world, dice)
-        self._quorums = 2, 2, 2
-
-    def set_up(self):
-        world = self._world
-        world.wait_until(self.is_ready, "nodes have opened the buckets")
-        absent = self._dice.choice(world.all_nodes)
-        links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and absent in (a, b)]
-        world.at(world.now + SECOND // 2, partial(world.network.cut, links))
-        world.at(world.now + self._dice.randrange(3 * SECOND, 6 * SECOND), partial(world.network.heal, links))
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_a_dropped_node_that_returns_breaks_no_rule_of_buckets(seed):
-    def clients(world, dice):  # A class would be taken for that of a replicated object.
-        return ClientsOfAbsentNodes(world, dice)
-
-    faults = Random(seed).sample([Losses, Duplicates, Delays, Breaks, Crashes], 1)
-    World(seed, workload=clients, nodes=3, data_nodes=1, faults=faults).run()

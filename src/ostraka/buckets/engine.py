@@ -166,10 +166,7 @@ class BucketEngine(BucketReplica):
             return
         elif (handler := REQUESTS.get(type(message))) is not None:
             epoch, ring = message.epoch, None if self.placement is None else self.placement.ring  # type: ignore[attr-defined]
-            is_lost = self.is_lost(sender) or self.is_lost(self.id)
-            if epoch == self.epoch and is_lost and not isinstance(message, messages.AskDeleted):
-                self.discard(sender, "a request from or to a member that was dropped")
-            elif epoch == self.epoch:
+            if epoch == self.epoch:
                 handler(self, sender, message)
             elif epoch < self.epoch and ring is not None:
                 self.send_now(sender, messages.NewerRing(getattr(message, "number", 0), ring))
@@ -210,7 +207,7 @@ class BucketEngine(BucketReplica):
     def _is_outside_ring(self) -> bool:
         """True if this replica stores nothing. Two such replicas would answer each other's heartbeats for ever."""
         ring = None if self.placement is None else self.placement.ring
-        return ring is not None and self.id not in ring.holders
+        return ring is not None and self.id not in [each.member for each in (*ring.members, *ring.before)]
 
 
 def _on_purge(replica: BucketReplica, sender: NodeId, message: messages.Purge) -> None:

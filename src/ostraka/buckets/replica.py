@@ -71,6 +71,7 @@ class BucketReplica:
         self.waiting_since: Final[dict[NodeId, Instant]] = {}  # Peers whose comparisons wait for missed writes.
         self.last_tombstones: Final[dict[Count, bytes]] = {}  # For each bucket, where the last collection has ended.
         self.droppings = 0  # The number of tasks that remove the rows of partitions.
+        self.needs_compaction = False  # True if such a task has found rows since the last compaction.
         self.siblings = 0
         self.configured_at: Instant = now  # New buckets and members have not been compared before.
         self._last_time = 0
@@ -86,10 +87,6 @@ class BucketReplica:
     def is_ring_changing(self) -> bool:
         """True if the new owners of some partitions still get their data from earlier ones."""
         return self.placement is not None and bool(self.placement.ring.before)
-
-    def is_lost(self, node: NodeId) -> bool:
-        """True if the ring has given up this member's data. It may still run, but must pass on none of it."""
-        return self.placement is not None and node in self.placement.ring.lost
 
     def has_dropped_all(self, epoch: Count) -> bool:
         """True if the table has only partitions that the replica owns in this epoch. It gets changes once saved."""

@@ -31,14 +31,10 @@ def leave(ring: Ring, member: NodeId) -> Ring:
 
 def drop(ring: Ring, member: NodeId) -> Ring:
     """Remove a member whose disk is lost. The others don't wait for its data. Raises Refused."""
-    return msgspec.structs.replace(without_dead(ring, [member]), left=tuple(sorted({*ring.left, member})))
-
-
-def without_dead(ring: Ring, dead: Sequence[NodeId]) -> Ring:
-    """Drop these members, but let them join again if they return. Raises Refused."""
-    members = tuple([each for each in ring.members if each.member not in dead])
-    lost = tuple(sorted({*ring.lost, *dead}))
-    return _checked(Ring(ring.epoch + 1, members, ring.before or ring.members, ring.left, lost))
+    members = tuple([each for each in ring.members if each.member != member])
+    left, lost = (tuple(sorted({*part, member})) for part in (ring.left, ring.lost))
+    before = ring.before or ring.members
+    return _checked(Ring(ring.epoch + 1, members, before, left, lost))
 
 
 def followed(
@@ -56,8 +52,7 @@ def followed(
     joining = tuple([each for each in candidates if each.member not in known])
     if ring.before or not present or (present == ring.members and not joining):
         return None
-    outside = {*everyone} - {each.member for each in joining}
-    left, lost = (tuple([each for each in part if each in outside]) for part in (ring.left, ring.lost))
+    left, lost = (tuple([each for each in part if each in everyone]) for part in (ring.left, ring.lost))
     return _changed(ring, members=(*present, *joining), left=left, lost=lost)
 
 

@@ -58,7 +58,7 @@ class Ring(msgspec.Struct, frozen=True, array_like=True):
     before: tuple[RingMember, ...] = ()
     # Members that have left the ring. They join it again only on request.
     left: tuple[NodeId, ...] = ()
-    # The members whose disks are lost, or that are dead. The others do not wait for their data, and accept none.
+    # The members whose disks are lost. The others do not wait for their data.
     lost: tuple[NodeId, ...] = ()
 
     @property

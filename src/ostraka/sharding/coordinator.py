@@ -509,13 +509,14 @@ class Coordinator:
         """
         return compact(self.ledger, revision, self.is_upgraded())
 
-    def tidy(self) -> Work[None]:
+    def tidy(self, has_room: bool = True) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.
 
-        The node that leads the ledger calls this every second.
+        The node that leads the ledger calls this every second. Without `has_room` on all nodes, no move begins.
         """
         yield from self._cleanup.run()
-        yield from self._balancer.run()
+        if has_room:
+            yield from self._balancer.run()
         yield from self._moves.run()
 
     def change_ranges(self, command: Split | Merge | BeginMove | EndMove) -> Work[RangeChanged]:

@@ -84,7 +84,7 @@ class Usage(Frame, frozen=True, gc=False, tag=41):
     room: int  # The size of the data that it can still take.
     led: dict[GroupId, tuple[int, int]]  # For each group that it leads: the size, and the entries in a second.
     progress: dict[GroupId, int] = {}  # For each joining replica, a number that changes while it gets data.
-    damaged: tuple[GroupId, ...] = ()  # Groups with a damaged log and no leader; `BUCKETS` if it has lost their data.
+    damaged: tuple[GroupId, ...] = ()  # Groups with a damaged log and no leader.
     bucket_size: int = 0
 
 

@@ -291,6 +291,19 @@ def test_the_balancer_sees_the_writes_of_groups_on_other_nodes(cluster):
     assert len(cluster.at(1).ledger.last_snapshot().ranges) > 3
 
 
+def test_no_range_moves_while_a_node_of_the_keyspace_has_no_room(cluster, monkeypatch):
+    monkeypatch.setattr(balancing, "ROUNDS_PER_DECISION", 1)
+    monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)
+    cluster.do(c.AddDataGroup(1, 3, (5, 4, 2)))
+    cluster.do(c.SetFullNodes((5,)))
+    for number in range(30):
+        cluster.put(5, b"k%d" % number, bytes(50_000))
+    cluster.wait(4)
+    assert len(cluster.at(1).ledger.last_snapshot().ranges) == 3
+    cluster.do(c.SetFullNodes(()))
+    cluster.until(lambda: len(cluster.at(1).ledger.last_snapshot().ranges) > 3)
+
+
 def test_a_new_group_gets_its_share_of_the_stored_data_and_then_nothing_moves(cluster, monkeypatch):
     monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)
     for number in range(90):

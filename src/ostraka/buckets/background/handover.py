@@ -18,6 +18,7 @@ from typing import Final
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Configure
+from ostraka.buckets.state.merkle import root_of
 from ostraka.buckets.state.store import span
 from ostraka.buckets.tasks import Task
 from ostraka.model.buckets import Bucket, Ring
@@ -33,11 +34,10 @@ def on_configure(replica: BucketReplica, event: Configure) -> None:
     ring_members = {each.member for each in (*event.ring.members, *event.ring.before)}
     if ring_members - set(event.members) - replica.handover.gone:
         replica.requests.lose(replica.now)
+    replica.handover.set_members(ring_members, set(event.members))
     replica.data.stores_deltas = event.stores_deltas
     adopt_buckets(replica, event.buckets)
     adopt_ring(replica, event.ring)
-    if event.ring.epoch == replica.epoch:  # In a newer ring, a dropped member may be back.
-        replica.handover.set_members(ring_members, set(event.members))
     replica.handover.complete_alone()
 
 
@@ -95,14 +95,13 @@ def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
         return
     if replica.placement is not None and replica.placement.ring.before:  # The earlier owners leave.
         replica.requests.lose(replica.now)
-    replica.handover.gone.difference_update([each.member for each in ring.members if replica.is_lost(each.member)])
     replica.set_ring(ring)
     replica.handover.begin_epoch(replica.now)
     numbers = replica.data.store.numbers
+    if ring.epoch == numbers.epoch:
+        _continue_dropping(replica)
     if ring.epoch <= numbers.epoch:
         return  # The replica has restarted.
-    if replica.id in ring.lost or ring.epoch > numbers.epoch + 2:  # It may have missed that it was dropped.
-        replica.hints.clear()  # They may have writes of other dropped members.
     for bucket in replica.buckets.values():
         left = []
         for partition in range(PARTITIONS):
@@ -115,6 +114,18 @@ def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
             replica.tasks.begin(_Dropping(replica, bucket.number, left), replica.now)
     numbers.epoch = ring.epoch
     replica.data.store.save_numbers()
+
+
+def _continue_dropping(replica: BucketReplica) -> None:
+    """After a start, remove the remaining rows of partitions that have moved away."""
+    for bucket in replica.buckets.values():
+        left = [each for each in range(PARTITIONS) if replica.id not in replica.owners(bucket, each).everyone]
+        if _has_rows(replica, bucket.number, left):
+            replica.tasks.begin(_Dropping(replica, bucket.number, left), replica.now)
+
+
+def _has_rows(replica: BucketReplica, bucket: Count, partitions: Sequence[int]) -> bool:
+    return any(next(replica.data.below(bucket, root_of(each)), None) for each in partitions)
 
 
 def begin_without_data(replica: BucketReplica, bucket: Bucket, partition: int) -> None:
@@ -143,6 +154,7 @@ class _Dropping(Task):
         self._bucket: Final = bucket
         self._partitions: Final = list(partitions)
         replica.droppings += 1
+        replica.needs_compaction = replica.needs_compaction or _has_rows(replica, bucket, partitions)
 
     def on_due(self) -> None:
         replica = self._replica

@@ -58,8 +58,6 @@ def quorum_sizes(bucket: Bucket, request: Change) -> tuple[int, int]:
 def may_coordinate(replica: BucketReplica, bucket: Bucket, partition: int, request: BucketRequest) -> bool:
     """True if this replica has the data of the partition, and may execute the request."""
     owners = replica.owners(bucket, partition)
-    if replica.is_lost(replica.id):
-        return False
     if replica.id not in owners.now and isinstance(request, Change) and spends(bucket.type, request.operation):
         return False
     return replica.id in owners.coordinators and replica.knowledge(bucket.number, partition).whole

@@ -112,14 +112,6 @@ class Handover:
         """True if this replica has all data that it owns in this epoch."""
         return not any(self.missing(bucket) for bucket in self._buckets.values())
 
-    def has_lost_data(self) -> bool:
-        """True if this replica lacks data of a partition that is not new to it."""
-        return not self.is_complete() and any(
-            self._id in self._owners(bucket, each).coordinators and not self._data.knowledge(bucket.number, each).whole
-            for bucket in self._buckets.values()
-            for each in range(PARTITIONS)
-        )
-
     def compared_at(self, bucket: Bucket, peer: NodeId, partition: int, never: Instant = -1) -> Instant:
         """The start of the last complete comparison of a partition with this peer."""
         return self._compared.get((bucket.number, peer), {}).get(partition, never)

@@ -62,10 +62,6 @@ class Hints:
             size += len(place) + len(value)
         return batch
 
-    def clear(self) -> None:
-        while self.homes:
-            self.remove(self.next(min(self.homes)))
-
     def remove(self, hints: list[tuple[bytes, bytes]]) -> None:
         """Remove these hints, except for those that have changed since."""
         for place, value in hints:

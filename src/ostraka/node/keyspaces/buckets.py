@@ -226,7 +226,6 @@ class Buckets:
         self._host: Final = host
         self._group: Final = group
         self._keyspaces: Final = keyspaces
-        self._has_stored = False  # True if this node was in the ring, and has not returned that disk space.
         self._wall_clock: Final = wall_clock
         self._configured: Configure | None = None  # The last state that the replica got.
         self._is_changing = False  # True while a proposed change of the ring has no answer.
@@ -235,7 +234,7 @@ class Buckets:
         self.session_key: bytes = self.known().session_key  # All members sign sessions with it; b"": none yet.
         if self.known().ring is not None:
             self._open()
-        keyspaces.placer.reports.buckets = self._report
+        keyspaces.placer.reports.bucket_size = self.live_size
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_default_group)
         if not group.byzantine:
@@ -302,11 +301,6 @@ class Buckets:
         placer = self._keyspaces.placer
         can_move = not alarmed or all(each.replicas < placer.machines for each in self._configured.buckets)
         return placer.has_full_node(self._configured.ring.holders, can_move, alarmed)
-
-    def _report(self) -> tuple[int, bool]:
-        if self.driver is None:
-            return 0, False
-        return self.live_size(), self.driver.replica.handover.has_lost_data()
 
     # Opening and settings.
 
@@ -411,7 +405,7 @@ class Buckets:
             status = self.driver.replica.status()
             if status.epoch == ring.epoch and status.handed_over:
                 self._propose(completed(ring))
-        if self._group.role == "leader" and not members.outgoing:
+        elif self._group.role == "leader" and not members.outgoing:
             overview = self._keyspaces.placer.overview()
             following = next_ring(overview, candidates(self._nodes(), members.voters), self.everyone())
             if following is not None:
@@ -419,10 +413,9 @@ class Buckets:
 
     def _return_space(self, ring: Ring, driver: BucketDriver) -> None:
         """Compact the files once this node has left the ring, and has deleted its partitions."""
-        if self._host.identity.member in ring.holders:
-            self._has_stored = True
-        elif self._has_stored and not ring.before and driver.replica.has_dropped_all(ring.epoch):
-            self._has_stored = False
+        replica = driver.replica
+        if replica.needs_compaction and replica.id not in ring.holders and replica.has_dropped_all(ring.epoch):
+            replica.needs_compaction = False
             self._host.attempt(self._keyspaces.compact)
 
 

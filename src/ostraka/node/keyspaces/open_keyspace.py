@@ -177,19 +177,19 @@ class OpenKeyspace:
         if group.role == "leader":
             self.load.count_changes(outcome.changes)
 
-    def tidy(self, auth: AuthState) -> None:
+    def tidy(self, auth: AuthState, has_room: bool) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
         if self.is_leader:
             self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
         if self.is_leader and not self._is_tidying:
             self._is_tidying = True
-            self.run(self._tidy(auth.version if auth.enabled else 0), self._tidied)
+            self.run(self._tidy(auth.version if auth.enabled else 0, has_room), self._tidied)
 
-    def _tidy(self, permissions: int) -> Work[None]:
+    def _tidy(self, permissions: int, has_room: bool) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
         needed = self.ledger.last_snapshot().needed
         yield Together(tuple([self.coordinator.add_group(each) for each in self.keyspace.data if each not in needed]))
-        yield from self.coordinator.tidy()
+        yield from self.coordinator.tidy(has_room)
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:
         self._is_tidying = False  # After an error, the next round tries again.

@@ -36,6 +36,7 @@ from ostraka.database.commands import (
     PlacementCommand,
     ReadFirstRevision,
     ReadStatus,
+    SetNodeState,
     decode_reply,
     encode,
 )
@@ -77,7 +78,14 @@ TAIL_SHARE: Final = 16
 limits of a keyspace's group, whose whole log must fit into memory: see `DurableLog.shorten`.
 """
 
-_CHANGES: Final = (CreateKeyspace, DeleteKeyspace, DeleteClosedKeyspace, AddNode, *get_args(PlacementCommand))
+_CHANGES: Final = (
+    CreateKeyspace,
+    DeleteKeyspace,
+    DeleteClosedKeyspace,
+    AddNode,
+    SetNodeState,
+    *get_args(PlacementCommand),
+)
 _EPOCH: Final = 1  # The epoch of the first ranges.
 
 
@@ -137,25 +145,34 @@ class Keyspaces:
         """Approximate size in bytes of the files with the keyspaces' data."""
         return sum(group.live_size() for keyspace in self.open() for group in keyspace.groups.values())
 
-    def delete(self, keyspace: OpenKeyspace, done: OperationDone) -> None:
+    def delete(self, keyspace: OpenKeyspace, done: OperationDone, force: bool = False) -> None:
         """Close a keyspace, and delete it. This needs command version 12.
 
-        If only the first step succeeds, the leader of the keyspace's ledger does the second one later.
+        If only the first step succeeds, the leader of the keyspace's ledger does the second one later. `force`: go on
+        without the first step after half the time limit of a request.
         """
-        known = keyspace.keyspace
+        known, clock, is_closing = keyspace.keyspace, self._host.clock, True
 
         def closed(revision: Timestamp | None, error: OstrakaError | None) -> None:
+            nonlocal is_closing
+            if not is_closing:
+                return
+            is_closing = False
             if keyspace.is_deleted:
                 done(None)
-            elif revision is None:
+            elif revision is None and not force:
                 done(error)
             else:
-                self._group.propose(Request(encode(DeleteClosedKeyspace(known.name, known.number, revision))), deleted)
+                last = keyspace.revision if revision is None else revision
+                self._group.propose(Request(encode(DeleteClosedKeyspace(known.name, known.number, last))), deleted)
 
         def deleted(reply: bytes | None, error: OstrakaError | None) -> None:
             is_deleted = reply is not None and decode_reply(reply) in (Done(), unknown(known.name))
-            done(None if is_deleted else OutcomeUnknown("the keyspace is closed, and will be deleted later"))
+            state = "may not be deleted yet: try again" if force else "is closed, and will be deleted later"
+            done(None if is_deleted else OutcomeUnknown(f"the keyspace {state}"))
 
+        if force:
+            clock.call_at(clock.now() + self._timeout // 2, partial(self._host.attempt, partial(closed, None, None)))
         keyspace.run(close(known.ledger), closed)
 
     def end_old_permissions(self, done: Callable[[], None]) -> None:
@@ -309,7 +326,7 @@ class Keyspaces:
         auth = self._group.query(ReadAuth())
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
-                keyspace.tidy(auth)
+                keyspace.tidy(auth, has_room=not self.placer.lacks_space(keyspace.keyspace, ()))
             else:
                 self.delete(keyspace, _ignore)
 

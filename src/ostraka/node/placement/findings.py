@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import obstacles
-from ostraka.node.placement.ring import dead_owners, drop_obstacle
+from ostraka.node.placement.ring import dead_owners
 
 NODE_STATES: Final = ("active", "full", "draining", "silent", "dead")
 MAX_NAMED_GROUPS: Final = 8
@@ -69,9 +69,10 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
         absent = _absent(overview, weak)
         advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
         yield PlacementProblem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
-    if overview.has_data_nodes and (dead := dead_owners(overview)) and (reason := drop_obstacle(overview)):
-        advice = f"{_CHECK} {overview.names(dead)}, or add a node; if a disk is lost: `ostraka bucket ring --drop ID`"
-        yield PlacementProblem(f"the buckets of dead nodes are not restored, since {reason}", advice)
+    for node in dead_owners(overview) if overview.buckets else ():
+        name = overview.name(node)
+        advice = f"{_CHECK} {name}; if it never runs again, `ostraka bucket ring --drop {node:x}` restores them"
+        yield PlacementProblem(f"copies of buckets are missing, since {name} is dead", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
         yield PlacementProblem(what, "start or add a node, or delete data or a keyspace")

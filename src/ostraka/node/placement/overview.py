@@ -97,7 +97,7 @@ class Overview(msgspec.Struct, frozen=True):
 
         Lost data nodes without replicas don't count. Otherwise they would add up over time, and end all repairs.
         """
-        holders = {node for each in self.placements.groups.values() for node in each.nodes} | self.ring.holders
+        holders = {node for each in self.placements.groups.values() for node in each.nodes}
         needed = {view.node.machine for node, view in self.nodes.items() if node in holders or view.node.is_member}
         heard = {self.nodes[node].node.machine for node in self.alive(self.nodes)}
         return len(heard) < len(needed - heard)

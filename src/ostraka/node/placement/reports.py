@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ostraka.database.commands import ListBuckets, ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
-from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
 from ostraka.model.placement import REPAIR_AFTER, Placements, ReplicaState
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -30,11 +30,11 @@ class Reports:
     """Sends this node's reports, and keeps those of the others."""
 
     def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
-        # The server sets these three.
+        # The server and the buckets set these four.
         self.repair_after = REPAIR_AFTER
         self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
         self.counted_size: Callable[[int], int] = lambda size: size  # The room that files of this size take.
-        self.buckets: Callable[[], tuple[int, bool]] = lambda: (0, False)  # Their size, and True if data is lacking.
+        self.bucket_size: Callable[[], int] = lambda: 0
         self._host: Final = host
         self._catalog: Final = catalog
         self._interval: Final = interval
@@ -70,10 +70,9 @@ class Reports:
             for each in host.groups.values()
             if each.id in placements.groups and host.identity.member not in placements.groups[each.id].source
         }
-        bucket_size, lacks_data = self.buckets()
+        bucket_size = self.counted_size(self.bucket_size())
         damaged = [each.id for each in host.groups.values() if each.log_damage and not each.leader]
-        damaged += [BUCKETS] if lacks_data else []
-        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), self.counted_size(bucket_size))
+        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), bucket_size)
         self._received(host.identity.member, usage)
         for member in self._catalog.meta.members.everyone():
             if member != host.identity.member:

@@ -1,10 +1,9 @@
 """The planner of the buckets' ring: a pure function from an overview of the cluster to the next ring.
 
-New nodes join the ring, and draining ones leave it. In a cluster with data nodes, full nodes leave it, too, and dead
-ones are dropped. Both join again, without their earlier data, when they answer and have room.
+New nodes join the ring, and draining ones leave it. In a cluster with data nodes, full nodes leave it, too. They
+join again when they have room.
 
-A dead node may only be cut off, and still have clients. So it is dropped only if the absent owners of each partition
-are fewer than durable W. Then the other owners have each acknowledged write, and the absent ones can complete no more.
+A dead node stays until the operator drops it. It may only be cut off, and acknowledge writes with durable W = 1.
 
 Evidence: tests/node/placement/test_ring.py.
 """
@@ -15,9 +14,9 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 
 from ostraka.buckets.placement import PARTITIONS, preference
-from ostraka.buckets.ring_changes import followed, without_dead
+from ostraka.buckets.ring_changes import followed
 from ostraka.model.buckets import Ring, RingMember
-from ostraka.model.ids import BUCKETS, NodeId
+from ostraka.model.ids import NodeId
 from ostraka.node.placement.overview import FULL_SHARE, ROOMY_SHARE, Contact, Overview
 
 
@@ -25,10 +24,6 @@ def next_ring(overview: Overview, candidates: Sequence[RingMember], everyone: Se
     """The ring to propose now, or None. `followed` explains the arguments."""
     ring = overview.ring
     if overview.has_data_nodes:
-        if overview.is_cut_off:
-            return None
-        if (dead := dead_owners(overview)) and not drop_obstacle(overview):
-            return without_dead(ring, dead)
         candidates = _with_room(overview, candidates)
     leaving: list[NodeId] = []
     for view in [overview.nodes[each.member] for each in ring.members if each.member in overview.nodes]:
@@ -40,18 +35,6 @@ def next_ring(overview: Overview, candidates: Sequence[RingMember], everyone: Se
 
 def dead_owners(overview: Overview) -> list[NodeId]:
     return [node for node in _absent(overview) if overview.nodes[node].contact is Contact.DEAD]
-
-
-def drop_obstacle(overview: Overview) -> str:
-    """The reason why the dead nodes must stay in the ring, or ""."""
-    ring = overview.ring
-    lacking = {node for node, view in overview.nodes.items() if BUCKETS in view.damaged}.union(ring.lost)
-    complete = set(overview.alive(overview.nodes)) - lacking
-    orders = [preference(ring.before or ring.members, each) for each in range(PARTITIONS)]
-    for bucket in overview.buckets:
-        if any(len(set(order[: bucket.replicas]) - complete) >= bucket.durable_write for order in orders):
-            return f"the others may lack writes to the bucket {bucket.name}, whose durable W is {bucket.durable_write}"
-    return "" if _can_spare(overview, dead_owners(overview)) else "too few other nodes have room for the buckets"
 
 
 def leave_obstacle(overview: Overview, node: NodeId) -> str:

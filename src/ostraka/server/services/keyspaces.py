@@ -15,7 +15,6 @@ from ostraka.database.commands import (
     CreateKeyspace,
     CreatePlacedKeyspace,
     DatabaseStatus,
-    DeleteClosedKeyspace,
     DeleteKeyspace,
     Failure,
     Keyspace,
@@ -174,16 +173,13 @@ class Keyspaces:
         if isinstance(keyspace, tuple):
             return keyspace
         assert member.keyspaces is not None, "it has this keyspace"
-        overview, known = overview_of(member), keyspace.keyspace
-        ledger = overview.placements.groups.get(known.ledger)
+        overview = overview_of(member)
+        ledger = overview.placements.groups.get(keyspace.keyspace.ledger)
         if ledger is not None and not overview.may_have_quorum(ledger) and not ask.force:
             reason = "the keyspace's ledger has no quorum: start its nodes, or add --force if its data is lost"
             return refusal(reason, Status.UNAVAILABLE)
-        if ask.force:
-            done = yield Propose(DeleteClosedKeyspace(known.name, known.number, keyspace.revision))
-            return done if isinstance(done, Failure) else member.packer.header(0)
         rpc.writes = True
-        yield Wait(partial(member.keyspaces.delete, keyspace))
+        yield Wait(partial(member.keyspaces.delete, keyspace, force=ask.force))
         return member.packer.header(0)
 
     def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:

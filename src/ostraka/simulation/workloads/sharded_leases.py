@@ -15,6 +15,7 @@ from ostraka.database.commands import LeaseGrant, LeaseGranted, LeaseRevoked, Pu
 from ostraka.database.error_messages import LEASE_NOT_FOUND
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import SECOND, Dice, Instant, roll
+from ostraka.sharding.batches import MIN_TICKETS_TO_WAIT
 from ostraka.sharding.commands import BeginSession, ReadLeases, RenewLeases, SessionRequest
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
@@ -90,7 +91,10 @@ class ShardedLeases(ShardedWorkload):
             lease.safe_until = max(lease.safe_until, called + SHORTEST_LIFE)
 
     def _put_many(self, lease: _Lease, coordinator: Coordinator) -> Work[None]:
-        yield Together(tuple([self._put(lease, coordinator, self._new_key(), None) for _ in range(3)]))
+        """Put keys at the same time. With data nodes, some batches are so large that they wait for their callers."""
+        is_burst = self._world.scenario.data_nodes and roll(self._dice, 8) == 0
+        for count in (MIN_TICKETS_TO_WAIT, 1 + roll(self._dice, MIN_TICKETS_TO_WAIT)) if is_burst else (3,):
+            yield Together(tuple([self._put(lease, coordinator, self._new_key(), None) for _ in range(count)]))
 
     def _put_twice(self, lease: _Lease, coordinator: Coordinator) -> Work[None]:
         begun: Any = yield from propose(coordinator.ledger, BeginSession(self._element()))

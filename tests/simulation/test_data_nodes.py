@@ -29,6 +29,12 @@ def test_data_nodes_follow_the_catalog_under_faults(engine):
     assert [each.zone for each in world.members[FIRST_ID].group.query(c.ListNodes())] == ["z2", "z3", "z1", "z2", "z3"]
 
 
+def test_new_members_call_a_data_node_that_has_missed_the_replacement_of_all_voters():
+    world = World(824_009, workload="set", nodes=3, data_nodes=3, zones=3, clients=2)
+    world.run()
+    assert world.counts["a zone cut off"] and world.counts["a member removed"]
+
+
 def test_links_are_made_on_demand_and_a_removed_node_stops():
     world = World(1, nodes=3, data_nodes=1, calls=1, faults=[])
     world.start()

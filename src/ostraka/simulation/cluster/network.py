@@ -151,6 +151,8 @@ class SimulatedNetwork:
         """Let a process try its connections again, as it does after each pause. A peer may now know of its removal."""
         for peer in sorted(self.peers_of(node)):
             self._connect((node, peer))
+            if peer in DATA_NODE_IDS:  # It may know no present member that it could call.
+                self._connect((peer, node))
 
     def _connect(self, link: Link) -> None:
         """Connect one node to another. If the other node refuses, tell the first node the reason."""
@@ -312,6 +314,8 @@ class Endpoint:
         self._computer.effect("connect")
         former, self.peers = self.peers, members.keys() - {self.id}
         called, self.addresses = self.addresses, {member for member, url in members.items() if url}
+        if configured and not self._configured:  # Data nodes that don't know this member have refused it so far.
+            called = set()
         former = former - {node for node in self.addresses - called if node in DATA_NODE_IDS}  # Links on demand.
         self._configured = configured
         self._network.update_links(self, former)

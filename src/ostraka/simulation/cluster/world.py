@@ -139,7 +139,6 @@ class World:
         self.nodes: Final[list[NodeId]] = list(config.members.voters)  # Ids of all members except traitors.
         self.data_nodes: Final = DataNodes(self)
         self.destroyed: Final[set[NodeId]] = set()  # Ids of nodes whose disks are lost.
-        self.replaced_nodes: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
         self.traitors: Final[set[NodeId]] = set()  # Ids of Byzantine nodes and their twins: see `traitors`.
         self.judge: Final[Judge] = Judge(self, consensus.name)
         self._config: Final = config
@@ -444,7 +443,7 @@ class World:
         for node in self.all_nodes:
             self.at(self.now, partial(self.boot, node))
         self.workload.served.clear()
-        self.wait_until(lambda: not self.replaced_nodes, "lost nodes were replaced")
+        self.wait_until(lambda: not self.member_churn.replacing, "lost nodes were replaced")
         self.wait_until(self._removed_members_ended, "removed nodes have ended")
         self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
         self.wait_until(

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.commands import ListMembers
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Dice, Epoch, GroupId, Index, NodeId, roll
-from ostraka.node.catalog import follower
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.simulation.faults.recoverability import (
     Damage,
@@ -186,19 +184,22 @@ class OlderDisks(RecurringFault):
         allowed = [node for node in world.all_nodes if limits.allows(node, Damage.OLDER)]
         if not allowed or any(world.members[each].has_lost_its_disk for each in world.nodes):
             return
-        node = next((each for each in allowed if each in self._images), 0) or self._pick(allowed)
+        copied = [] if world.scenario.data_nodes else [each for each in allowed if each in self._images]
+        node = copied[0] if copied else self._pick(allowed)
         if node in self._images and roll(self._dice, 3):
             self._restore_when_safe(world, node, 50)
         elif node not in limits.damaged or limits.damaged[node] is Damage.OLDER:
             world.crash(node)
             self._images[node] = world.members[node].image()
+            if world.scenario.data_nodes:  # Few moments are safe, and none after the loss of a node.
+                world.at(world.now + 200 * MILLISECOND, partial(self._restore_when_safe, world, node, 200))
 
     def _restore_when_safe(self, world: World, node: NodeId, times: int) -> None:
         if self.ended or not times or not world.damage_limits.allows(node, Damage.OLDER):
             return
         host = world.members[node].host
         leads = host is not None and any(each.role == "leader" for each in host.groups.values())
-        if leads or not _are_level(world):
+        if leads or not _are_level(world, node):
             world.at(world.now + 10 * MILLISECOND, partial(self._restore_when_safe, world, node, times - 1))
             return
         world.counts["a disk from an older copy"] += 1
@@ -209,16 +210,20 @@ class OlderDisks(RecurringFault):
         world.members[node].restore(self._images[node])
 
 
-def _are_level(world: World) -> bool:
-    """True if all nodes run, no replica moves, and the replicas of each group have the same epoch and entries."""
-    found = [_progress(world.members[each].host) for each in world.all_nodes]
-    if not world.scenario.data_nodes:
-        return found[0] is not None and all(each == found[0] for each in found)
-    placed = world.judge.placement.newest.groups
-    expected = {DEFAULT_GROUP: len(world.nodes)} | {group: len(each.nodes) for group, each in placed.items()}
-    copies = Counter(state for each in found for state in each or ())
-    is_level = sorted((state[0], count) for state, count in copies.items()) == sorted(expected.items())
-    return is_level and None not in found and not any(each.is_changing for each in placed.values())
+def _are_level(world: World, node: NodeId) -> bool:
+    """True if all replicas of this node's groups run, stay in place, and have the same epoch and entries."""
+    own = _progress(world.members[node].host)
+    if own is None or not world.scenario.data_nodes:
+        return own is not None and all(_progress(world.members[each].host) == own for each in world.nodes)
+    placed = [each for each in world.judge.placement.newest.groups.values() if node in each.nodes]
+    holders = [(each.group, other) for each in placed for other in each.nodes]
+    holders += [(DEFAULT_GROUP, other) for other in world.nodes if node in world.nodes]
+    for number, other in holders:
+        host = world.members[other].host
+        status = host.groups[number].status() if host is not None and number in host.groups else None
+        if status is None or (number, status.epoch, status.applied) not in own:
+            return False
+    return not any(each.is_changing for each in placed)
 
 
 def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
@@ -226,7 +231,7 @@ def _progress(host: Host | None) -> list[tuple[GroupId, Epoch, Index]] | None:
     statuses = {} if host is None else {number: group.status() for number, group in host.groups.items()}
     if not statuses or any(each.applied < each.last or not each.leader for each in statuses.values()):
         return None
-    return sorted((number, each.epoch, each.last) for number, each in statuses.items() if each.role != follower.ROLE)
+    return sorted((number, each.epoch, each.last) for number, each in statuses.items())
 
 
 def _is_registered(group: Group, node: NodeId) -> bool:

@@ -46,6 +46,7 @@ class MemberChurn:
     def __init__(self, world: World, first: Members, dice: Dice) -> None:
         self.members = first
         self.removed: Final[set[NodeId]] = set()
+        self.replacing: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
         self._world: Final = world
         self._dice: Final = dice
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.

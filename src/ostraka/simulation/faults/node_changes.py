@@ -123,7 +123,7 @@ class Replacement:
     def begin(self, due: Instant) -> None:
         """Begin at this time, or when the faults end."""
         world = self._world
-        world.replaced_nodes.add(self._lost)
+        world.member_churn.replacing.add(self._lost)
         if world.now >= due or world.faults_ended:
             self.attempt()
         else:
@@ -142,7 +142,7 @@ class Replacement:
         elif is_member and (is_known or len(members) < self._size):
             world.member_churn.replace(lost)
         else:
-            world.replaced_nodes.discard(lost)
+            world.member_churn.replacing.discard(lost)
             return
         world.at(world.now + self._interval, self.attempt)
 

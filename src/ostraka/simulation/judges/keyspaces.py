@@ -28,7 +28,7 @@ from ostraka.model.ids import GroupId, Instant, NodeId
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
-from ostraka.sharding.commands import ListPrepared
+from ostraka.sharding.commands import CLOSED, ListPrepared, ReadClock
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -180,6 +180,7 @@ class KeyspaceJudge:
         self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}  # The last replica of each node and group.
         self._repeatable: set[str] = set()  # The part of `unbound` that an earlier keyspace has executed.
         self._executed: Final[dict[GroupId, list[Sequence[Change]]]] = {}  # The changes of each entry.
+        self._closed: Final[set[int]] = set()  # The numbers of the keyspaces whose ledgers refuse all requests.
 
     def applied(self, outcome: Outcome) -> None:
         """Record a newly decided entry of the default group."""
@@ -188,6 +189,8 @@ class KeyspaceJudge:
             if isinstance(notice, CreateKeyspace | CreatePlacedKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
                 name = creation_name(notice.name, isinstance(notice, DeleteKeyspace | DeleteClosedKeyspace))
                 self._world.judge.effects.took_effect(name, f"in entry {self._world.judge.length}")
+            if isinstance(notice, DeleteClosedKeyspace):  # No workload forces a deletion.
+                assert notice.number in self._closed, f"keyspace {notice.number} is deleted, but its ledger is open"
 
     def observe(self, node: NodeId) -> None:
         """Begin to observe the groups that a node has opened in its last turn."""
@@ -201,9 +204,12 @@ class KeyspaceJudge:
                 self.compactions[known.name].append(member.group.query(ReadFirstRevision(known.name)))
             for group in [each for each in opened.groups.values() if each is not self._observed.get((node, each.id))]:
                 self._observed[node, group.id] = group
-                group.observers.append(partial(self._applied_in_group, self._histories[known.number], group))
+                history = self._histories[known.number]
+                group.observers.append(partial(self._applied_in_group, history, group, group.id == known.ledger))
 
-    def _applied_in_group(self, history: KeyspaceHistory, group: Group, entry: Entry, outcome: Outcome) -> None:
+    def _applied_in_group(
+        self, history: KeyspaceHistory, group: Group, is_ledger: bool, entry: Entry, outcome: Outcome
+    ) -> None:
         """Check that all replicas of a data group make the same changes in each entry."""
         executed = self._executed.setdefault(group.id, [])
         changes = [replace(each, old=None) for each in outcome.changes]
@@ -211,6 +217,8 @@ class KeyspaceJudge:
             executed.append(changes)
             history.add(changes)
             history.locked_since[group.id] = min([each.start for each in group.query(ListPrepared())], default=NEVER)
+            if is_ledger and group.query(ReadClock()).permissions == CLOSED:
+                self._closed.add(history.number)
         first = executed[entry.index - 1]
         assert changes == first, f"entry {entry.index} of group {group.id} changes {changes}, but elsewhere {first}"
 

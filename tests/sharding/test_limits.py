@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import tracemalloc
 from itertools import chain
@@ -72,11 +73,13 @@ def peak_of(action):
 def calls_of(action):
     """The number of function calls of an action, as a measure of its work."""
     calls = []
+    gc.disable()  # A collection would run the finalizers of earlier tests.
     sys.setprofile(lambda frame, event, value: calls.append(None))
     try:
         action()
     finally:
         sys.setprofile(None)
+        gc.enable()
     return len(calls)
 
 

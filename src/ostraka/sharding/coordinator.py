@@ -400,7 +400,7 @@ class Coordinator:
         """Begin new attempts until one succeeds, or it is clear that none can succeed."""
         pause = MOVE_PAUSE
         leases = tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)}))
-        terms = Terms(leases, sizes=sizes_of(leases, writes) if leases else ())
+        terms = Terms(leases, sizes=sizes_of(leases, writes))
         while True:
             txn = self._new_txn(start)
             reply = yield from self._attempt(

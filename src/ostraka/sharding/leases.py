@@ -270,6 +270,8 @@ def leases_of(command: Operation) -> tuple[LeaseId, ...]:
 
 def sizes_of(leases: tuple[LeaseId, ...], writes: Sequence[Write]) -> tuple[tuple[LeaseId, int], ...]:
     """The `Terms.sizes` of a transaction that names these leases."""
+    if not leases:
+        return ()
     sizes = dict.fromkeys(leases, 0)
     for write in writes:
         if isinstance(write.value, Leased) and write.value.lease in sizes:

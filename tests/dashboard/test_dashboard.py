@@ -68,6 +68,7 @@ def add_other_data(client: Client, endpoints: list[str]) -> None:
     client.put("sagas/order/17", msgspec.json.encode(Progress(following="ship", error=HOSTILE)))
     client.put("sagas/order/18", "null")
     client.put("sagas/order/19", json.dumps({name: {"toString": 1} for name in ("state", "error", "wake_at")}))
+    client.put("mail/settings", "a plain key beside the instances")
     client.put("mail/deep", '{"Addr": "deep", "Metadata": %s}' % ("[" * 50_000 + "]" * 50_000))
 
 

@@ -43,6 +43,7 @@ async function leasedFolders(isWanted) {
 // A lock's key is its name, a slash and the lease of its owner. The lowest create revision holds the lock.
 async function locks() {
   const { count, folders } = await leasedFolders(isOwnKey);
+  const isOwner = (pair) => pair.lease && isOwnKey(fromBase64(pair.key), { ID: pair.lease }) && !isInstance(pair);
   const owner = (pair) => {
     const lease = element("span", { class: "faint" }, "lease ", link(shown(fromBase64(pair.key).split("/").at(-1)), "key", fromBase64(pair.key)));
     return element("div", {}, pair.value && element("div", {}, shown(fromBase64(pair.value))), lease);
@@ -54,7 +55,7 @@ async function locks() {
       ["Holder", ([, [first]]) => first && owner(first)],
       ["Fencing token", ([, [first]]) => first?.create_revision, true],
       ["Waiting", ([, [, ...rest]]) => rest.map(owner)],
-    ], folders.filter(([, owners]) => !owners.every(isInstance)), "There are no locks.", "cards pairs"),
+    ], folders.filter(([, owners]) => owners.some(isOwner)), "There are no locks.", "cards pairs"),
     note(count),
   ];
 }

@@ -10,7 +10,9 @@ import pytest
 
 from ostraka import __version__
 from ostraka.api import etcd
+from ostraka.api.monitoring import Health, NodeStatus
 from ostraka.cli.__main__ import main
+from ostraka.cli.commands.admin import doctor
 from ostraka.client import diagnosis
 from ostraka.harness.cluster import HOST, SERVE, Cluster, free_ports
 from tests.process.conftest import FAST, Start
@@ -41,9 +43,20 @@ def test_a_healthy_cluster_has_no_problems(
 ) -> None:
     monkeypatch.setattr(diagnosis, "MAX_FSYNC_DURATION", 100.0)  # The disk of this machine may be slow.
     monkeypatch.setattr(diagnosis, "MAX_LOOP_DELAY", 100.0)
+    monkeypatch.setattr(doctor, "speed_findings", lambda nodes: [])
     code, shown = said(capsys, *three.endpoints)
     assert (code, shown.splitlines()[-1]) == (0, "nothing is wrong"), shown
     assert shown.count("follows") == len(three.nodes) - 1 and shown.count("leads") == 1
+
+
+def test_present_problems_are_reported_whatever_the_past_was(
+    three: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After days of fast syncs, the histograms of a member hide a disk that has become slow."""
+    nodes = [NodeStatus("1", "ada", health=Health(has_slow_disk=True, is_overloaded=True))]
+    monkeypatch.setattr(doctor, "list_nodes", lambda client: nodes)
+    code, shown = said(capsys, three.endpoints[0])
+    assert code == 1 and "ada: slow disk" in shown and "ada: overload" in shown
 
 
 def test_a_slow_disk_and_a_wrong_clock_are_reported(

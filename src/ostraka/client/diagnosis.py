@@ -192,6 +192,17 @@ def member_findings(each: Examined, timeout: float) -> Iterator[Finding]:
         yield Finding(each.endpoint, f"its clock and the clock of this machine differ by {difference:.0f} s", do)
 
 
+def speed_findings(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """The nodes that are slow now. Their histograms cover their whole run, so these show a new problem late."""
+    for node in nodes:
+        if node.health and node.health.has_slow_disk:
+            yield Finding(
+                node.name, f"slow disk: its syncs take over {1000 * MAX_FSYNC_DURATION:.0f} ms", FOR_SLOW_DISK
+            )
+        if node.health and node.health.is_overloaded:
+            yield Finding(node.name, "overload: its event loop is late", FOR_OVERLOAD)
+
+
 def placement_findings(client: Client) -> list[Finding]:
     """Problems of the replicas of keyspaces. etcd and older members report none, and only root may ask."""
     try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from ostraka.api.monitoring import MAX_FSYNC_DURATION, NodeStatus
+from ostraka.api.monitoring import NodeStatus
 from ostraka.client import diagnosis
 from ostraka.client.diagnosis import CLUSTER, Finding
 from ostraka.client.topology import SETTLING_TIME, names, network_problem, running, sides
@@ -43,7 +43,7 @@ class Problems:
         alone = names(each for each in nodes if each.is_member and each.health and not each.health.has_leader)
         if self._lasts("alone", alone, now) and not reason:
             found.append(Finding(alone, "no leader is known there, so clients must use other members", ""))
-        return [*found, *_of_nodes(nodes, alive)]
+        return [*found, *diagnosis.speed_findings(nodes), *_of_nodes(nodes, alive)]
 
     def _lasts(self, symptom: str, text: str, now: float) -> bool:
         """True if a symptom has lasted longer than an election, or than the nodes need to agree on a link."""
@@ -69,10 +69,5 @@ def _of_nodes(nodes: Sequence[NodeStatus], alive: Sequence[NodeStatus]) -> Itera
     for node in nodes:
         if not node.name and node not in alive:
             yield Finding(node.id, "this member was added, and has not started yet", "start it, or remove it")
-        if node.health and node.health.has_slow_disk:
-            what = f"slow disk: its syncs take over {1000 * MAX_FSYNC_DURATION:.0f} ms"
-            yield Finding(node.name, what, diagnosis.FOR_SLOW_DISK)
-        if node.health and node.health.is_overloaded:
-            yield Finding(node.name, "overload: its event loop is late", diagnosis.FOR_OVERLOAD)
         if node.health and node.health.sample and node.health.sample.lag > diagnosis.MAX_LAG:
             yield Finding(node.name, f"it lags behind by over {diagnosis.MAX_LAG} log entries", diagnosis.FOR_LAG)

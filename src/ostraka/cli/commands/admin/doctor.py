@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
-from ostraka.client.diagnosis import Access, ask, diagnose, network_findings, placement_findings
+from ostraka.client.diagnosis import Access, ask, diagnose, network_findings, placement_findings, speed_findings
 from ostraka.client.topology import list_nodes
+from ostraka.errors import OstrakaError
 from ostraka.text import printable
 
 
@@ -24,6 +26,8 @@ def doctor(arguments: Sequence[str]) -> int:
     if examined:
         with open_client(options, [examined[0].endpoint]) as client:
             findings = network_findings(lambda: list_nodes(client), access) + findings + placement_findings(client)
+            with suppress(OstrakaError):  # etcd and earlier releases send no reports.
+                findings += speed_findings(list_nodes(client))
     for each in examined:
         state = "leads" if each.status.leader == each.status.header.member_id else "follows"
         state = state if each.status.leader else "has no leader"

@@ -24,10 +24,17 @@ def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):
 
             until(is_shown, f"{command} shows {texts}", cluster)
 
+        def events(*nodes):
+            main(["events", "--endpoints", ",".join(node.endpoint for node in nodes)])
+            return "".join(capsys.readouterr())
+
         expect("events", "n2 has started", "n3 has started", "leads the cluster in term")
         second.kill()
         cluster.partition([third])
         expect("doctor", "network partition: n1 | n3;", "don't answer: n2")
         expect("events", "n2 has started", "no reports from n2, n3")
+        until(lambda: "no reports from n1, n2" in events(third), "n3 notices the partition", cluster)
+        for one, other, silent in [(first, third, "n2, n3"), (third, first, "n1, n2")] * 3:
+            assert f"no reports from {silent}" in events(second, one, other), "one member answers all calls"
         cluster.mend()
         expect("events", "n1 has a link to n3 again", "n3 has a link to n1 again")

@@ -27,13 +27,18 @@ def events(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     if options.limit < 0:
         parser.error("--limit must not be negative")
-    try:
-        with open_client(options) as client:
-            found = msgspec.json.decode(client.call(EVENTS, etcd.MonitoringRequest()).json, type=list[ClusterEvent])
-            silent = ", ".join(node.name for node in list_nodes(client) if node.name and node.health is None)
-    except OstrakaError as error:
-        return print_error(error)
-    found = found[-options.limit :]
+    errors = []
+    for endpoint in options.endpoints:  # One member must answer both calls: in a partition, each has another view.
+        try:
+            with open_client(options, [endpoint]) as client:
+                reply = client.call(EVENTS, etcd.MonitoringRequest())
+                silent = ", ".join(node.name for node in list_nodes(client) if node.name and node.health is None)
+            break
+        except OstrakaError as error:
+            errors.append(error)
+    else:
+        return max(map(print_error, errors))
+    found = msgspec.json.decode(reply.json, type=list[ClusterEvent])[-options.limit :]
     rows = [(_local(each.time), "warning" if each.warning else "info", each.kind, each.text) for each in found]
     print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(found))
     if silent:

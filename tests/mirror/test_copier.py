@@ -334,6 +334,23 @@ async def test_a_switch_finds_a_wrong_value_before_and_during_the_pause(tmp_path
         assert site.lines[-1].startswith("comparing all keys")
 
 
+async def test_a_switch_names_a_key_whose_lease_the_source_has_lost(tmp_path, monkeypatch):
+    """etcd 3.5.1 loses a lease with a negative id at a restart, and keeps its keys."""
+
+    async def no_leases(source):
+        return set()
+
+    async with Site(tmp_path) as site:
+        await site.grant(7, 500)
+        await site.old.put("orphan", "v", lease=7)
+        monkeypatch.setattr(Source, "lease_ids", no_leases)
+        with pytest.raises(NotExecuted, match="b'orphan' has a lease that the source has lost"):
+            await Switchover(site.copier(), 30).run()
+        await site.old.put("orphan", "v")
+        await Switchover(site.copier(), 30).run()
+        await site.equal()
+
+
 def test_each_side_has_its_own_certificates(tmp_path):
     words = ["mirror", "switch", "--timeout", "30", "--max-pause", "30"]
     with ExitStack() as started:

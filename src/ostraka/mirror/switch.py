@@ -23,6 +23,7 @@ FEW_KEYS: Final = 200  # Number of changed keys that may be left for the pause.
 MAX_ROUNDS: Final = 10  # Maximum number of comparisons of changed keys before the pause.
 
 _TXN: Final = "/etcdserverpb.KV/Txn"
+_TIME_TO_LIVE: Final = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 class Switchover:
@@ -85,13 +86,24 @@ class Switchover:
         revision = await self._copier.catch_up()
         await self._compare_changed()
         leases = await source.lease_ids()
-        while await target.lease_ids() != leases:
+        while (ours := await target.lease_ids()) != leases:
+            await self._require_no_keys(ours - leases)
             await self._copier.copy_leases()
         if await source.auth_version() != await target.auth_version():
             raise NotExecuted("users or roles were changed meanwhile: repeat it")
         if not await self._require_no_other_alarm() or await source.read_revision() != revision:
             raise NotExecuted("the alarm that stops the source's writes was cleared meanwhile: repeat it")
         return revision
+
+    async def _require_no_keys(self, ended: set[int]) -> None:
+        """Raise Refused if one of these leases has a key. The source keeps it, but the mirror would delete it."""
+        for lease in sorted(ended):
+            reply = await self._target.read(_TIME_TO_LIVE, etcd.LeaseTimeToLiveRequest(ID=lease, keys=True))
+            if reply.keys:
+                raise Refused(
+                    f"the key {reply.keys[0]!r} has a lease that the source has lost: delete the key there, or put it "
+                    "again"
+                )
 
     async def _require_no_other_alarm(self) -> bool:
         """Returns True if this switch's own alarm is raised."""

@@ -65,6 +65,7 @@ async def test_parallel_calls_share_one_login_and_one_renewal() -> None:
     [
         (Status.UNAUTHENTICATED, "etcdserver: invalid auth token"),
         (Status.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"),
+        (Status.UNKNOWN, "auth: revision in header is old"),
     ],
 )
 async def test_a_write_that_was_refused_for_its_token_is_repeated(status: Status, text: str) -> None:

@@ -37,6 +37,7 @@ _BY_TEXT: Final[dict[str, type[OstrakaError]]] = {
     "etcdserver: user name is empty": errors.Unauthenticated,
     "etcdserver: invalid auth token": errors.Unauthenticated,
     "etcdserver: revision of auth store is old": errors.Unauthenticated,
+    "auth: revision in header is old": errors.Unauthenticated,  # The same in etcd 3.5.1. (etcd#13300)
     "etcdserver: authentication failed, invalid user ID or password": errors.Unauthenticated,
     "auth: authentication failed, password was given for no password user": errors.Unauthenticated,
     # etcd executes the write that exceeds the quota, but answers it like the refused writes after it.

@@ -71,3 +71,11 @@ def test_a_slow_reader_of_a_large_reply_is_not_disconnected() -> None:
             )
             == []
         )
+
+
+def test_a_new_reply_does_not_use_up_the_time_of_a_reader() -> None:
+    """A reply that waits in the kernel's buffer lowers the count of read bytes, until the client has read it."""
+    unread: UnreadReplies[str] = UnreadReplies()
+    held = {"stuck": 2 * DISCONNECT_THRESHOLD_BYTES, "reads": 36}
+    assert unread.update(held, {"stuck": 0, "reads": 0}) == []
+    assert unread.update(held, {"stuck": 0, "reads": -(1 << 20)}) == []

@@ -161,6 +161,9 @@ async def test_a_client_that_reads_nothing_is_disconnected_when_memory_is_scarce
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
         ask = etcd.RangeRequest(key=b"k", serializable=True)
+        # The test counts stalls by the slow client's reads, not by the clock, so a busy machine changes nothing.
+        count_stalls = port.listener._disconnect_stalled_clients
+        monkeypatch.setattr(port.listener, "_disconnect_stalled_clients", lambda: None)
         slow = await port.grpc()
         slowly = [slow.send(RANGE, ask) for _ in range(10)]
         clients = [await port.grpc() for _ in range(3)]
@@ -170,9 +173,15 @@ async def test_a_client_that_reads_nothing_is_disconnected_when_memory_is_scarce
                 stuck.send(RANGE, ask)
         await port.until(lambda: len(port.listener.grpc) == 4)
         while len(port.listener.grpc) == 4:
-            if not all(slowly):
-                slow.http2.feed(await slow.reader.read(10_000), 0)
+            received = 0
+            while received < 400_000 and not all(slowly):
+                data = await slow.reader.read(10_000)
+                assert data, "the slow client was disconnected"
+                received += len(data)
+                slow.http2.feed(data, 0)
                 slow.writer.write(slow.http2.take())
+                await asyncio.sleep(0.001)
+            count_stalls()
             await asyncio.sleep(0.001)
         for outcome in slowly:
             await slow.answered(outcome)

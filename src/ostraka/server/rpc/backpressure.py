@@ -44,7 +44,8 @@ class UnreadReplies(Generic[Client]):
         for client, size in held.items():
             now = read.get(client, -size)
             before, patience = last.get(client, (now, MAX_STALLED_COUNTS + 1))
-            self._clients[client] = now, max(patience - 1, 0) + (now - before) * MAX_READ_COUNTS // max(size, 1)
+            progress = max(now - before, 0)  # A new reply lowers `now`, which is no fault of the client.
+            self._clients[client] = now, max(patience - 1, 0) + progress * MAX_READ_COUNTS // max(size, 1)
         self._sum_up(held)
         gone = []
         for client in sorted(held, key=held.__getitem__, reverse=True):

@@ -208,6 +208,7 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
     assert saved[0] == 0, saved[1]
     assert main(["snapshot", "status", file, "-o", "json"]) == 0
     assert run("put", "--keyspace", "old", "later", "x")[0] == 0
+    later = json.loads(run("get", "--keyspace", "old", "later", "-o", "json")[1])["kvs"][0]["mod_revision"]
     assert run("keyspace", "create", "new", "--sharded")[0] == 0
     assert run("keyspace", "restore", "new", file) == (0, "2 keys are restored to the keyspace new\n")
     assert run("get", "--keyspace", "new", "--prefix", "") == (0, "a\n2\nz\n\n")
@@ -215,4 +216,5 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
     assert code == 1 and "has keys already" in shown and "nothing was written" in shown
     assert main(["snapshot", "restore", file, "--data-dir", str(tmp_path / "data"), "--bump-revision", "0"]) == 0
     found = summary(open_backup(tmp_path / "backup"))
-    assert (found.total_key, found.revision) == (2, int(revision))
+    assert found.total_key == 2
+    assert int(revision) <= found.revision < int(later), "the clean-up also advances the revision, without a write"

@@ -55,6 +55,9 @@ def confirm(replica: Replica, role: Leader) -> None:
             asks.clear()
         if leader_lease.needs_renewal(replica, role):
             proposals.propose(replica, role, proposals.no_op(replica, role))
+    if role.confirming_reads and _have_voters_changed(replica, role):
+        # The voters of this round may have left, and would never confirm it. So its reads join a new round.
+        role.waiting_reads, role.confirming_reads = role.confirming_reads | role.waiting_reads, {}
     while True:
         if role.confirming_reads:
             rounds = {peer: progress.round for peer, progress in role.progress.items()}
@@ -71,6 +74,11 @@ def confirm(replica: Replica, role: Leader) -> None:
         role.heartbeat_due = True
         if leader_lease.needs_renewal(replica, role):
             proposals.propose(replica, role, proposals.no_op(replica, role))
+
+
+def _have_voters_changed(replica: Replica, role: Leader) -> bool:
+    """Return whether other voters decide the next slot than at the start of the round."""
+    return membership.voters_at(replica, role.read_index + 1) != membership.voters_at(replica, replica.chosen + 1)
 
 
 def reply(replica: Replica, role: Leader, asks: Mapping[NodeId, tuple[int, int]], index: Slot) -> None:

@@ -126,6 +126,32 @@ def test_the_ring_follows_the_members(cluster):
     assert [ask(cluster, 4, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
 
 
+def test_a_member_whose_removal_was_allowed_does_not_join_the_ring(cluster):
+    """The check of a removal and the change of the configuration are two steps."""
+    cluster.start(4, voters=(1, 2, 3))
+    cluster.do(c.AddMember(4, ("http://4",), False))
+    cluster.until(lambda: not cluster.leader(DEFAULT_GROUP).buckets.removal_refusal(4))
+    change_members(cluster, 1, 2, 3, 4)
+    cluster.wait(4)
+    assert ring(cluster).holders == {1, 2, 3}
+
+
+def test_the_earlier_owners_keep_their_data_if_the_new_owner_is_removed_during_the_handover(cluster):
+    cluster.do(c.CreateBucket("single", ValueType.COUNTER, 1, 1, 1, 1, False, (1, 2, 3)))
+    cluster.until(lambda: all(node.buckets.get("single") for node in cluster.nodes.values()))
+    for key in range(20):
+        assert isinstance(ask(cluster, 1, Change(2, b"%d" % key, Add(1))), Changed)
+    cluster.start(4, voters=(1, 2, 3))
+    cluster.do(c.AddMember(4, ("http://4",), False))
+    change_members(cluster, 1, 2, 3, 4)
+    cluster.kill(4)
+    cluster.until(lambda: 4 in ring(cluster).holders)
+    change_members(cluster, 1, 2, 3)
+    cluster.until(lambda: ring(cluster).holders == {1, 2, 3} and not ring(cluster).before)
+    cluster.wait(2)
+    assert [ask(cluster, 1, Get(2, b"%d" % key)).value for key in range(20)] == [1] * 20
+
+
 def test_nobody_waits_for_a_member_whose_disk_is_lost(cluster):
     cluster.start(4, voters=(1, 2, 3))
     cluster.do(c.AddMember(4, ("http://4",), False))

@@ -29,6 +29,11 @@ def leave(ring: Ring, member: NodeId) -> Ring:
     return _changed(ring, members=members, left=(*ring.left, member))
 
 
+def exclude(ring: Ring, member: NodeId) -> Ring:
+    """Keep a member that stores no data from joining the ring by itself."""
+    return msgspec.structs.replace(ring, epoch=ring.epoch + 1, left=(*ring.left, member))
+
+
 def drop(ring: Ring, member: NodeId) -> Ring:
     """Remove a member whose disk is lost. The others don't wait for its data. Raises Refused."""
     members = tuple([each for each in ring.members if each.member != member])

@@ -20,7 +20,7 @@ from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
 from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
-from ostraka.buckets.ring_changes import completed, leave
+from ostraka.buckets.ring_changes import completed, drop, exclude, leave
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     VERSION_11,
@@ -366,8 +366,12 @@ class Buckets:
         """
         known = self.known()
         ring = known.ring
-        if ring is None or member not in ring.holders:
+        if ring is None or (member in ring.left and member not in ring.holders):
             return ""
+        if member not in ring.holders:
+            # The removal commits later. Meanwhile the member could join the ring, and get the only copy of a key.
+            self._propose(exclude(ring, member))
+            return f"the ring of buckets has not yet excluded member {member:x}; nothing was removed; try again"
         if not ring.before:
             try:
                 following = leave(ring, member)
@@ -403,7 +407,11 @@ class Buckets:
         self._return_space(ring, self.driver)
         if ring.before:
             status = self.driver.replica.status()
-            if status.epoch == ring.epoch and status.handed_over:
+            joining = {each.member for each in ring.members}.difference(each.member for each in ring.before)
+            if removed := joining.difference(self.everyone()):
+                # Nobody waits for a removed member, so the earlier owners would delete the data that it never got.
+                self._propose(drop(ring, min(removed)))
+            elif status.epoch == ring.epoch and status.handed_over:
                 self._propose(completed(ring))
         elif self._group.role == "leader" and not members.outgoing:
             overview = self._keyspaces.placer.overview()

@@ -137,8 +137,8 @@ class MemberChange:
             self._answer(refused)
         elif view.configuration.outgoing:
             self._retry_later()  # The leader ends a joint configuration by itself.
-        elif not self._attempted and (reason := self.obstacle()):
-            if self.host.clock.now() < self._began + HANDOVER_TIMEOUT:
+        elif reason := self.obstacle():
+            if self._attempted or self.host.clock.now() < self._began + HANDOVER_TIMEOUT:
                 self._retry_later()
             else:
                 self._answer((Status.FAILED_PRECONDITION, f"ostraka: {reason}"))

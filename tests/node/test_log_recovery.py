@@ -192,3 +192,13 @@ def test_a_group_whose_log_is_empty_recovers_after_the_loss_of_the_table() -> No
     assert node.default.status().recovering_log
     cluster.until(lambda: node.keyspaces.get("orders") and not any(g.log_damage for g in node.host.groups.values()))
     assert cluster.get(1, b"a") == bytes(500)
+
+
+def test_a_member_that_has_only_voted_does_not_take_its_empty_table_for_a_lost_one() -> None:
+    scene = Scene(segment_size=200)
+    for number in range(1, 20):
+        scene.engine.hard = Note(f"vote {number}")
+        scene.does(effects.Save(number, (scene.engine.hard,)))
+        settled(scene)
+    assert max(scene.disk.files) > SEGMENT, "the votes fill more than one segment"
+    assert not Scene(scene.disk).group.log_damage

@@ -333,6 +333,8 @@ class Wal:
     def _remove_oldest(self) -> None:
         if self._removing or self._beginning or self._failure is not None or len(self._segments) < 2:
             return
+        if not any(self._released.values()):
+            return  # There may be no table yet. With the first segment, a restart can tell that from a lost table.
         number, marks = self._segments[0]
         if all(mark < self._released[group] for group, mark in marks.items()):
             self._segments.popleft()

@@ -35,6 +35,12 @@ def test_new_members_call_a_data_node_that_has_missed_the_replacement_of_all_vot
     assert world.counts["a zone cut off"] and world.counts["a member removed"]
 
 
+def test_a_data_node_finds_a_learner_that_has_replaced_all_voters():
+    world = World(911_793, workload="list-append", data_nodes=3, zones=3)
+    world.run()
+    assert world.nodes == [12] and world.counts["a learner promoted"]
+
+
 def test_links_are_made_on_demand_and_a_removed_node_stops():
     world = World(1, nodes=3, data_nodes=1, calls=1, faults=[])
     world.start()

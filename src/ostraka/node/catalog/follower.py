@@ -107,13 +107,13 @@ class CatalogFollower:
                 case events.LinkDown(self.source):
                     self._source_until = self.deadline = now
                 case events.LinkUp(self.source):
-                    self._ask()
+                    self._ask(self.source)
         if now >= self.deadline:
             self._tick(now)
         for token, pending in self._pending.items():
             if self._source_life and not pending.is_sent:
                 pending.is_sent = True
-                self._ask(token, pending.request)
+                self._ask(self.source, token, pending.request)
         wanted, self._effects = self._effects, []
         return wanted
 
@@ -125,7 +125,9 @@ class CatalogFollower:
             self._source_until = now + timeout if self.source in self._host.connected else self.deadline
         if now >= self._leader_until:
             self._follow(self._epoch, 0)
-        self._ask()
+            for learner in sorted(self._host.connected.intersection(self._meta.members.learners)):
+                self._ask(learner)  # It may have replaced all voters that this node knows.
+        self._ask(self.source)
         for token, pending in list(self._pending.items()):
             if pending.request is None:
                 pending.is_sent = False  # A read can be repeated.
@@ -147,9 +149,9 @@ class CatalogFollower:
             return in_turn[0]  # A link may work although the network has not reported it.
         return next((each for each in in_turn if each in host.connected), in_turn[0])
 
-    def _ask(self, token: Token = 0, request: Request | None = None) -> None:
+    def _ask(self, member: NodeId, token: Token = 0, request: Request | None = None) -> None:
         frame = AskCatalog(DEFAULT_GROUP, self._life, self._source_life, self._meta.index, token, request)
-        self._host.network.send(self.source, encode(frame))
+        self._host.network.send(member, encode(frame))
 
     def _received(self, member: NodeId, frame: CatalogRows) -> None:
         if frame.life != self._life:
@@ -157,8 +159,9 @@ class CatalogFollower:
         if frame.meta.index > self._meta.index and frame.meta.members.voters:
             self._copy(frame)
             if frame.rows:
-                self._ask()
-        if frame.leader and (member == self.source or not self._source_life):
+                self._ask(self.source)
+        is_wanted = not self._source_life and member not in self._meta.members.learners
+        if frame.leader and (member == self.source or is_wanted):
             self.source, self._source_life = member, frame.member_life
             self._leader_until = self._host.clock.now() + 2 * self.settings.election_timeout
             if member in self._meta.members.voters:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -13,7 +13,7 @@ from ostraka.database.commands import COMMAND_VERSION, MemberInfo, Node
 from ostraka.database.machine import Database, MakeApplication
 from ostraka.errors import NewerFormat, Removed, StorageError, WrongIdentity
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId, roll
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members
 from ostraka.node.catalog.directory import CatalogDirectory
@@ -64,15 +64,21 @@ class _ObservedDatabase(Database):
         table: Table,
         byzantine: bool,
         answered: Callable[[Any, Any], None],
+        decided: Callable[[], Index],
         own: OwnMachine | None,
         version: int,
         make_application: MakeApplication | None,
     ) -> None:
-        """`own` is a user's own state machine. It runs beside the database."""
+        """`decided`: the last entry that any node has executed. `own`: a user's state machine, beside the database."""
         self.version = version
         super().__init__(table, byzantine, make_application)
         self._answered: Final = answered
+        self._decided: Final = decided
         self._own: Final = own
+
+    def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
+        """The first node that executes an entry builds all its results, since the judge checks them."""
+        return super().apply(entry, table, awaited if entry.index <= self._decided() else None)
 
     def read(self, query: Any, table: Table) -> Any:
         answer = super().read(query, table)
@@ -259,6 +265,7 @@ class SimulatedMember:
             table,
             self._config.consensus.signs,
             partial(judge.read, self.node) if self.is_member else lambda query, answer: None,
+            lambda: judge.length,
             judge.replay.own_machine,
             self.version,
             self._world.make_application,

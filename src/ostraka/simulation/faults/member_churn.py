@@ -44,6 +44,7 @@ class MemberChurn:
     """The members of the latest decided configuration, and the removed members that are still running."""
 
     def __init__(self, world: World, first: Members, dice: Dice) -> None:
+        self.first: Final = first
         self.members = first
         self.removed: Final[set[NodeId]] = set()
         self.replacing: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.

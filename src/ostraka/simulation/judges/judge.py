@@ -242,7 +242,8 @@ class Judge:
         member = self._world.members[node]
         if member.host is None:
             return False
-        running = [each.keyspaces for each in self._world.members.values() if each.keyspaces is not None]
+        members = [each for each in self._world.members.values() if each.host is not None and each.host.failed is None]
+        running = [each.keyspaces for each in members if each.keyspaces is not None]
         placed = self.placement.newest.groups
         groups = [group for each in running for keyspace in each.known() for group in keyspace.groups]
         own = [group for group in groups if (node in placed[group].nodes if group in placed else member.is_member)]

@@ -83,8 +83,10 @@ class RaftJudge:
         """Check that all replicas have the same configuration at a committed index, from the log or from a snapshot."""
         committed = [members for index, members in replica.configurations if 0 < index <= replica.commit]
         if committed:
-            first = self._configurations.setdefault(replica.commit, committed[-1])
-            assert first == committed[-1], f"n{node} has {committed[-1]} at {replica.commit}, and others {first}"
+            # The first members are not in the log. A node that has joined later knows none in their place.
+            own = committed[-1] if committed[-1].voters else self._world.member_churn.first
+            first = self._configurations.setdefault(replica.commit, own)
+            assert first == own, f"n{node} has {committed[-1]} at {replica.commit}, and others {first}"
 
     def _check_rollback(self, node: NodeId, replica: Replica) -> None:
         """Check that a leader counts no acknowledgement of a follower with an older disk, until it has told it."""

@@ -8,6 +8,7 @@ wrong result on all nodes.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
 
 import msgspec
@@ -51,6 +52,8 @@ _REPEATED_AFTER_LOGIN: Final = (
 )
 """Refusals after which the client logs in, and repeats the request under its old number."""
 
+_OMITTED: Final = commands.encode(error_messages.RESULTS_OMITTED)
+
 _UNCHECKED: Final = (commands.LeaseRenew, commands.LeaseExpire)
 """Commands that members propose for themselves, so they need no permissions."""
 
@@ -77,6 +80,8 @@ class Replay:
         self.effects: Final = Effects()
         # The reply to each executed request, by session and number.
         self.executed: Final[dict[tuple[int, int], bytes]] = {}
+        # The refusals that a session does not store, with the request's session and number. A retry may be executed.
+        self.passing_refusals: Final[set[tuple[int, int, bytes]]] = set()
         self.own_machine: OwnMachine | None = None  # The user's own state machine, if the workload has one.
         # Called with each decided request to replicated objects, and its reply.
         self.on_calls: Callable[[Request, commands.Calls, bytes], None] = lambda request, calls, reply: None
@@ -149,7 +154,9 @@ class Replay:
                 first = commands.encode(error_messages.REPLY_OF_ANOTHER_USER)
             assert reply == first, f"request {client}/{number} was answered {first!r}, and then {reply!r}"
         else:
-            if reply not in _REPEATED_AFTER_LOGIN:
+            if reply in _REPEATED_AFTER_LOGIN:
+                self.passing_refusals.add((client, number, reply))
+            else:
                 session.replies[number], session.users[number] = reply, self._user_of(request)
             self._execute(request, reply)
 
@@ -211,9 +218,20 @@ class Replay:
 
 
 def is_same_outcome(found: Outcome, complete: Outcome) -> bool:
-    """True if the outcomes are equal, except that `found` may lack previous values: see `model.machine.Change`."""
+    """True if the outcomes are equal, except that `found` may lack previous values, and results that nobody awaits.
+
+    See `model.machine.Change` and `Machine.apply`. The workloads check the replies that clients get.
+    """
     return found == complete or (
-        replace(found, changes=complete.changes) == complete and _are_same_changes(found.changes, complete.changes)
+        replace(found, replies=complete.replies, changes=complete.changes) == complete
+        and _are_same_replies(found.replies, complete.replies)
+        and _are_same_changes(found.changes, complete.changes)
+    )
+
+
+def _are_same_replies(found: Sequence[Sequence[bytes]], complete: Sequence[Sequence[bytes]]) -> bool:
+    return list(map(len, found)) == list(map(len, complete)) and all(
+        each in (reply, _OMITTED) for each, reply in zip(chain(*found), chain(*complete), strict=True)
     )
 
 

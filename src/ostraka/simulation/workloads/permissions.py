@@ -14,7 +14,6 @@ from ostraka.database import error_messages
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.etcd_enums import PermissionKind
-from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, roll
 from ostraka.simulation.workloads.registers import Attempt, Client
@@ -72,12 +71,13 @@ class Permissions(Transactions):
         return super()._encoded(attempt, command)
 
     def _executed(self, attempt: Attempt, reply: bytes | None, error: OstrakaError | None) -> None:
+        replay, name = self._world.judge.replay, (attempt.operation.client.session, attempt.operation.number)
         if reply == _HIDDEN:
             # The first attempt had another user, or none. The client can't learn the outcome.
             self._world.counts["a hidden reply"] += 1
             self._answer(attempt, None)
-        elif reply in REPEATED_AFTER_LOGIN and attempt.operation.answered is not None:
-            self._answer(attempt, None)  # Sessions don't store this refusal, so a retry may have had another result.
+        elif (*name, reply) in replay.passing_refusals and replay.executed[name] != reply:
+            self._answer(attempt, None)  # A retry has had another result since.
         else:
             super()._executed(attempt, reply, error)
 

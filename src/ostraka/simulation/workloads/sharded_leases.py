@@ -47,6 +47,7 @@ class ShardedLeases(ShardedWorkload):
 
     KEYS = (b"key0", b"key1", b"key2", b"key3")
     CHANGES_USERS = False
+    trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
     def __init__(self, world: World, dice: Dice) -> None:
         super().__init__(world, dice)

@@ -761,6 +761,16 @@ def test_a_raised_revision_stays_far_below_that_of_undecided_writes():
     assert second.prev_kv.mod_revision == first.header.revision > 1 << 61
 
 
+def test_a_raised_revision_is_not_reported_as_unexecuted(monkeypatch):
+    def without_leader(coordinator, revision):
+        raise NotLeader("the group has no leader")
+
+    world = ShardedWorld()
+    monkeypatch.setattr("ostraka.sharding.coordinator.Coordinator.compact", without_leader)
+    failed = world.end("/ostraka.v1.Keyspaces/Raise", etcd.KeyspaceRaiseRequest(name="orders", revision=99))
+    assert failed[1].startswith("etcdserver: request timed out")
+
+
 def test_keyspaces_are_listed_without_a_quorum_at_the_level_eventual():
     world = ShardedWorld()
     world.group.read_index = lambda ready: None

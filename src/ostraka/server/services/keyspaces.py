@@ -24,7 +24,7 @@ from ostraka.database.commands import (
     SetReplicas,
 )
 from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
-from ostraka.errors import Refused
+from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
@@ -200,7 +200,10 @@ class Keyspaces:
             raise Refused(f"the revision must be between 0 and {MAX_RAISED_CLOCK}; nothing was done")
         raised = yield from propose(coordinator.ledger, RaiseClock(ask.revision))
         assert isinstance(raised, Outcome), "the ledger never refuses this command"
-        yield from coordinator.compact(raised.timestamp)  # It fails only if this revision is compacted already.
+        try:
+            yield from coordinator.compact(raised.timestamp)  # Its only refusal: this revision is compacted already.
+        except NotExecuted as error:
+            raise OutcomeUnknown("the revision is raised, but the history is not compacted: repeat the call") from error
         return raised.timestamp
 
     def _coordinate(self, work_of: MakeWork, pack: PackResult, rpc: Rpc, ask: Any) -> Steps[Result]:

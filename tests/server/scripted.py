@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -194,6 +194,11 @@ class ScriptedGroup:
     def configure(self, members: Members) -> None:
         """Commit this configuration."""
         self._apply(Entry(self.applied + 1, self.epoch, self.clock(), Kind.MEMBERS, members=members))
+
+    def apply_together(self, requests: Sequence[Request]) -> None:
+        """Commit and execute these requests in one entry, without answers."""
+        batch = Batch(ME, 1, self.applied + 1, pack(tuple(requests)))
+        self._apply(Entry(self.applied + 1, self.epoch, self.clock(), Kind.REQUESTS, (batch,)))
 
     def _apply(self, entry: Entry) -> Outcome:
         outcome = self.machine.apply(entry, self.table)

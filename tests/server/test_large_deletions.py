@@ -32,6 +32,10 @@ def do(world, *commands):
     world.settle()
 
 
+def in_one_entry(world, *commands):
+    world.group.apply_together([Request(c.encode(command)) for command in commands])
+
+
 @pytest.fixture
 def world(monkeypatch):
     use_small_steps(monkeypatch, rows_per_step=100)
@@ -95,6 +99,48 @@ def test_only_watches_of_hidden_keys_wait_and_they_get_one_response(world):
     _, deleted, put = inside
     assert sorted((each.kv.key, each.prev_kv.value) for each in deleted.events) == [(key, b"v") for key in KEYS]
     assert [each.kv.value for each in put.events] == [b"again"]
+
+
+def previous_values(response):
+    return sorted((each.prev_kv.key, each.prev_kv.value) for each in response.events)
+
+
+@pytest.mark.parametrize("steps_in_its_entry", [0, 20])
+def test_a_compaction_during_the_steps_takes_no_previous_value_from_a_watch(world, steps_in_its_entry):
+    heard = watch(world, **ALL, prev_kv=True)
+    in_one_entry(world, c.DeleteRange(**ALL), c.Compact(3), *[c.Sweep()] * steps_in_its_entry)
+    do(world, c.Put(KEYS[500], b"again"), *[c.Sweep()] * 20)
+    assert not world.group.query(c.ReadStatus()).is_sweeping
+    assert previous_values(heard[1]) == [(key, b"v") for key in KEYS]
+    assert not world.watch.pinned
+
+
+def test_a_watch_that_waits_for_one_deletion_gets_the_previous_values_of_the_next(world):
+    heard = watch(world, **ALL, prev_kv=True)
+    do(world, c.DeleteRange(b"k", KEYS[100]))
+    do(world, c.DeleteRange(**ALL), c.Sweep())
+    do(world, c.Compact(4), *[c.Sweep()] * 20)
+    assert previous_values(heard[1]) + previous_values(heard[2]) == [(key, b"v") for key in KEYS]
+
+
+@pytest.mark.parametrize("is_stepped", [True, False])
+@pytest.mark.parametrize("compacted", [3, 4])
+def test_a_compaction_while_a_watch_reads_a_long_revision(world, is_stepped, compacted):
+    """The watch gets all previous values, or it ends because a later revision is compacted."""
+    small = replace(world.watch.limits, history_changes=10, deliveries_per_turn=1, pending_bytes=1000)
+    world.watch.limits = world.watch.watchers._limits = small
+    heard, plain = watch(world, **ALL, prev_kv=True), watch(world, key=b"k", range_end=b"m")
+    in_one_entry(world, c.DeleteRange(**ALL, prev_kv=not is_stepped))
+    in_one_entry(world, c.Put(b"x", b""), *[c.Sweep()] * 10)
+    for _ in range(5):
+        world.host.turn()
+    do(world, c.Compact(compacted), *[c.Sweep()] * 10)
+    assert len(plain[1].events) == len(KEYS)
+    if compacted == 3:
+        assert previous_values(heard[1]) == [(key, b"v") for key in KEYS]
+    else:
+        assert [(each.compact_revision, len(each.events)) for each in heard[1:]] == [(4, 0)]
+    assert not world.watch.pinned
 
 
 @pytest.mark.parametrize("limit", ["revision_bytes", "previous_bytes"])

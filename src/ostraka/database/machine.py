@@ -625,6 +625,8 @@ class Database:
         assert state.sweep_from is not None, "no sweep is in progress"
         if self._deletions.pending and self._deletions.pending[0].revision <= state.compact_revision:
             return  # The sweep would miss the changes that this revision still lacks.
+        if self._deletions.begun and self._deletions.begun[0].revision <= state.compact_revision:
+            return  # Watches can pin the previous values of this entry's deletions only after the entry.
         state.sweep_from = compaction.sweep(self._tracked, state.sweep_from, state.compact_revision, max_changes)
 
     def _grant(self, command: LeaseGrant) -> Reply:

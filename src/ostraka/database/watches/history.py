@@ -10,6 +10,7 @@ from ostraka.database import mvcc
 from ostraka.database.commands import Deletion, HistoryPage, KeyValue, ReadHistory, RevisionInParts
 from ostraka.database.state import DatabaseState
 from ostraka.model.machine import Change, TableView
+from ostraka.storage.table.backing import Pinned
 
 LONG_REVISION_PAGES: Final = 8
 """A revision is long if its number of changes, or the size of its keys, is above the limits of this many pages."""
@@ -57,3 +58,21 @@ def _divided(pairs: Iterator[KeyValue], query: ReadHistory) -> Iterator[list[Cha
 
 def _change(pair: KeyValue) -> Change:
     return Change(pair.mod_revision, pair.key, None, pair if pair.version else None)
+
+
+class PinnedHistory:
+    """A table, with the rows of its history that a compaction has removed since `pinned` was taken."""
+
+    def __init__(self, table: TableView, pinned: Pinned) -> None:
+        self._table: Final = table
+        self._pinned: Final = pinned
+
+    def get(self, key: bytes) -> bytes | None:
+        row = self._table.get(key)
+        if row is None and key[:1] == b"h":
+            for _, removed in self._pinned.scan(key, key + b"\0"):
+                return removed
+        return row
+
+    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return self._pinned.scan(start, stop, reverse)

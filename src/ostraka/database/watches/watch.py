@@ -212,6 +212,11 @@ class Watchers:
             for watcher in unsynced:
                 yield watcher.interval, watcher.filter.prev_kv
 
+    def may_read(self, revision: int) -> bool:
+        """True if a watcher that is not blocked may still read this revision from the history."""
+        batches = [batch.upto + 1 for batch in self._round if batch.watched_range is None]
+        return bool(self._long_reads) or any(start <= revision for start in [*self._unsynced, *self.held, *batches])
+
     # Requests of clients.
 
     def add(self, watcher: Watcher) -> None:
@@ -256,13 +261,13 @@ class Watchers:
 
     # Changes of the state.
 
-    def add_changes(self, changes: Sequence[Change]) -> None:
-        """Report new changes, in whole revisions."""
+    def add_changes(self, changes: Sequence[Change]) -> bool:
+        """Report new changes, in whole revisions. True if watchers will read their previous values from the history."""
         if not self._index:
             if changes:
                 self.revision = changes[-1].revision
-            return
-        ranges_containing = self._index.containing
+            return False
+        ranges_containing, needs_previous = self._index.containing, False
         for change in changes:
             self.revision = change.revision
             for watched in ranges_containing(change.key):
@@ -275,16 +280,20 @@ class Watchers:
                 watched.pending_bytes += size
                 self.pending_bytes += size
                 if self.pending_bytes > self._limits.pending_bytes:
+                    needs_previous |= watched.prev_kv
                     for watcher in self._detach_watchers(watched):
                         self._assign(watcher)
+        return needs_previous
 
-    def add_incomplete_changes(self, changes: Sequence[Change], deletions: Sequence[Deletion]) -> None:
-        """Report new changes that lack the hidden keys of these deletions."""
+    def add_incomplete_changes(self, changes: Sequence[Change], deletions: Sequence[Deletion]) -> bool:
+        """Report new changes that lack the hidden keys of these deletions. Returns the same as `add_changes`."""
+        were_behind = self.may_read(changes[-1].revision)  # They may be waiting for an earlier deletion.
         ranges = [watched for watched in self._index if _may_hide(deletions, watched.interval)]
         detached = [watcher for watched in ranges for watcher in self._detach_watchers(watched)]
-        self.add_changes(changes)
+        needs_previous = self.add_changes(changes)
         for watcher in detached:
             self._assign(watcher)
+        return needs_previous or were_behind or any(watched.prev_kv for watched in ranges)
 
     def release_held(self, pending: Sequence[Deletion]) -> None:
         """Continue with the held watchers, except those of these unfinished deletions."""
@@ -499,6 +508,10 @@ class Watchers:
                         if not watcher.ended:  # Its range is read again, after the others have freed their memory.
                             self._mark_unsynced(watcher)
             yield len(part)
+        with_previous = [watcher for watched in ranges for watcher in watched.watchers if watcher.filter.prev_kv]
+        # The parts are from one moment, but a later compaction may have removed their previous values meanwhile.
+        if with_previous and (now := self._reader.read_history(page.upto)) and now.compact_revision > page.upto:
+            self._end_as_compacted(with_previous, now.compact_revision)
         for watched, long in ranges.items():
             watchers = [watcher for watcher in watched.watchers if not watcher.ended]
             self._assign_batch(watchers, list(long.samples.values()), page.upto, long)

@@ -35,7 +35,9 @@ from ostraka.database.commands import (
     ReadHistory,
     ReadStatus,
 )
-from ostraka.database.mvcc import OPEN_END, UNREAD
+from ostraka.database.error_messages import COMPACTED
+from ostraka.database.mvcc import OPEN_END, UNREAD, decode_pair, rows_at_revision
+from ostraka.database.watches.history import PinnedHistory
 from ostraka.database.watches.watch import ChangeBatch, EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watches.watch_index import Interval, interval_of
 from ostraka.errors import StorageError
@@ -46,6 +48,7 @@ from ostraka.node.clock import Timer
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.rpc.calls import abort_all, parse_message, refuse
 from ostraka.server.rpc.member import Member
+from ostraka.storage.table.backing import Pinned
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
 from ostraka.transport.http2.errors import Status
@@ -79,6 +82,9 @@ class Watch:
         self.watchers: Final = Watchers(self, self._revision(), self.limits)
         self.events_sent = 0  # Events sent so far.
         self.watch_bytes = 0  # Memory of all watches, in bytes.
+        # Views of the table at revisions that live watches read from the history, the oldest first. A compaction of
+        # such a revision would otherwise remove its previous values before the watches have them.
+        self.pinned: Final[dict[int, Pinned]] = {}
         self._turn_is_due = False
         self._observe()
         member.access.on_change.append(self._permissions_changed)
@@ -106,7 +112,7 @@ class Watch:
 
     def schedule(self) -> None:
         """Send events at the end of this turn, if there are any."""
-        if not self._turn_is_due and not self.watchers.idle:
+        if not self._turn_is_due and (self.pinned or not self.watchers.idle):
             self._turn_is_due = True
             self.member.call_last(self._turn)
 
@@ -119,6 +125,8 @@ class Watch:
             self.member.host.fail(failure)
         except Exception as error:  # noqa: BLE001
             self._abort_streams(error)
+        while self.pinned and not self.watchers.may_read(oldest := next(iter(self.pinned))):
+            self.pinned.pop(oldest).release()
 
     def _abort_streams(self, error: Exception) -> None:
         """Any watch may have missed events after an unexpected error, so all streams end. Clients resume them."""
@@ -131,11 +139,14 @@ class Watch:
         elif outcome.changes:
             try:
                 if outcome.deletions:
-                    self.watchers.add_incomplete_changes(outcome.changes, outcome.deletions)
+                    needs_previous = self.watchers.add_incomplete_changes(outcome.changes, outcome.deletions)
                 else:
-                    self.watchers.add_changes(outcome.changes)
+                    needs_previous = self.watchers.add_changes(outcome.changes)
             except Exception as error:  # noqa: BLE001
                 self._abort_streams(error)
+            else:
+                if needs_previous:
+                    self.pinned[self.watchers.revision] = self.member.group.pin()
             self.schedule()
         if self.watchers.held:
             self.watchers.release_held(self.member.query(ListDeletions()) or ())
@@ -178,8 +189,11 @@ class Watch:
         return past
 
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
-        """The key before this revision; None if it did not exist, or if that revision is compacted."""
+        """The key before this revision; None if it did not exist, or if that revision is compacted and not `pinned`."""
         found = self.member.query(Range(key, revision=revision - 1))
+        if found == COMPACTED and (views := [view for at, view in self.pinned.items() if at >= revision]):
+            rows = rows_at_revision(PinnedHistory(self.member.group.table, views[0]), key, b"", revision - 1)
+            return next(map(decode_pair, rows), None)
         return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None
 
     def pack(self, changes: Sequence[Change], event_filter: EventFilter) -> list[bytes]:

@@ -143,6 +143,42 @@ def test_a_compaction_while_a_watch_reads_a_long_revision(world, is_stepped, com
     assert not world.watch.pinned
 
 
+@pytest.mark.parametrize("cause", ["cancel", "stall", "snapshot", "stop"])
+def test_no_view_stays_pinned_for_a_watch_that_does_not_read_the_deletion(world, monkeypatch, cause):
+    watch(world, **ALL, prev_kv=True)
+    do(world, c.DeleteRange(**ALL))
+    [stream], [view] = world.watch.streams, world.watch.pinned.values()
+    if cause == "cancel":
+        stream.on_cancel()
+    elif cause == "stall":
+        monkeypatch.setattr(type(stream.call), "unsent", 1 << 30)
+    elif cause == "snapshot":
+        world.group.observers.clear()
+    if cause == "stop":
+        world.member.stop()
+    else:
+        do(world, *[c.Sweep()] * 20)
+    if cause == "snapshot":
+        for installed in world.group.on_installed:
+            installed()
+        world.settle()
+    assert not world.watch.pinned
+    with pytest.raises(AssertionError, match="released"):
+        view.scan(b"", None)
+
+
+def test_a_view_is_not_searched_for_rows_that_were_removed_before_it(world, monkeypatch):
+    """RocksDB would skip all removed rows after the missing one, for each key again."""
+    do(world, c.DeleteRange(b"k", KEYS[500]), *[c.Sweep()] * 10, c.Compact(3), *[c.Sweep()] * 10)
+    watch(world, **ALL, prev_kv=True)
+    do(world, c.DeleteRange(**ALL))
+    [view] = world.watch.pinned.values()
+    monkeypatch.setattr(view, "scan", lambda *_: pytest.fail("the view was searched"))
+    heard = watch(world, **ALL, prev_kv=True, start_revision=3)
+    world.settle()
+    assert len(heard[1].events) == 500
+
+
 @pytest.mark.parametrize("limit", ["revision_bytes", "previous_bytes"])
 def test_a_watch_ends_at_a_revision_that_is_too_large(world, limit):
     small = replace(world.watch.limits, history_changes=10, batch_bytes=50, **{limit: 300})

@@ -82,9 +82,9 @@ class Watch:
         self.watchers: Final = Watchers(self, self._revision(), self.limits)
         self.events_sent = 0  # Events sent so far.
         self.watch_bytes = 0  # Memory of all watches, in bytes.
-        # Views of the table at revisions that live watches read from the history, the oldest first. A compaction of
-        # such a revision would otherwise remove its previous values before the watches have them.
-        self.pinned: Final[dict[int, Pinned]] = {}
+        # Views of the table, by the revisions of an entry that live watches read from the history, the oldest first. A
+        # compaction of such a revision would otherwise remove its previous values before the watches have them.
+        self.pinned: Final[dict[range, Pinned]] = {}
         self._turn_is_due = False
         self._observe()
         member.access.on_change.append(self._permissions_changed)
@@ -125,7 +125,7 @@ class Watch:
             self.member.host.fail(failure)
         except Exception as error:  # noqa: BLE001
             self._abort_streams(error)
-        while self.pinned and not self.watchers.may_read(oldest := next(iter(self.pinned))):
+        while self.pinned and not self.watchers.may_read((oldest := next(iter(self.pinned)))[-1]):
             self.pinned.pop(oldest).release()
 
     def _abort_streams(self, error: Exception) -> None:
@@ -146,7 +146,8 @@ class Watch:
                 self._abort_streams(error)
             else:
                 if needs_previous:
-                    self.pinned[self.watchers.revision] = self.member.group.pin()
+                    revisions = range(outcome.changes[0].revision, outcome.changes[-1].revision + 1)
+                    self.pinned[revisions] = self.member.group.pin()
             self.schedule()
         if self.watchers.held:
             self.watchers.release_held(self.member.query(ListDeletions()) or ())
@@ -163,6 +164,8 @@ class Watch:
 
     def _stop(self) -> None:
         self._end_streams(SERVER_STOPPED)
+        while self.pinned:  # A view would keep the store open.
+            self.pinned.popitem()[1].release()
 
     def _end_streams(self, refusal: Refusal) -> None:
         for stream in list(self.streams):
@@ -191,7 +194,8 @@ class Watch:
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
         """The key before this revision; None if it did not exist, or if that revision is compacted and not `pinned`."""
         found = self.member.query(Range(key, revision=revision - 1))
-        if found == COMPACTED and (views := [view for at, view in self.pinned.items() if at >= revision]):
+        # A later view may lack the row, and a search for a removed row skips all removed rows after it.
+        if found == COMPACTED and (views := [view for kept, view in self.pinned.items() if revision in kept]):
             rows = rows_at_revision(PinnedHistory(self.member.group.table, views[0]), key, b"", revision - 1)
             return next(map(decode_pair, rows), None)
         return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None

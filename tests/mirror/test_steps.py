@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from ostraka.database.mirror import actions as a
 from ostraka.database.mirror import steps
 from ostraka.errors import Refused
 from ostraka.mirror import snapshots
+from ostraka.mirror.clusters import PART_BYTES, Target
 from ostraka.model.ids import SECOND
 from tests.backup.test_restore import saved
 from tests.database.dict_table import DictTable
@@ -121,6 +123,19 @@ def test_a_revision_in_repeated_parts_appears_at_once(mirror, monkeypatch):
     assert (mirror.revision, mirror.read(**ALL).count, len(mirror.changes)) == (3, 11, 11)
     monkeypatch.setattr(a, "MAX_ACTION_BYTES", 30)
     assert [mirror.step(data[:20], more=True) for _ in range(2)] == [c.Done(), steps.ACTION_TOO_LARGE]
+
+
+async def test_the_step_that_executes_a_large_revision_gets_the_time_of_all_its_parts():
+    timeouts = []
+
+    async def unary(path, step, timeout=None, repeatable=False):
+        timeouts.append(timeout or 5)
+        return etcd.MirrorStatus()
+
+    target = Target(SimpleNamespace(unary=unary, timeout=5))
+    await target.send(a.Append([c.KeyValue(b"k", 2, 2, 1, bytes(2 * PART_BYTES))]))
+    await target.send(a.Switch(2))
+    assert timeouts == [5, 5, 15, 5]
 
 
 @pytest.mark.parametrize(

@@ -178,6 +178,8 @@ class Target(Side):
     async def send(self, action: Action) -> None:
         """Send an action, in as many steps as it needs. After an error, only `begin` continues."""
         data = memoryview(encode(action))
+        # The last step executes all parts at once, which takes many seconds for the revision of a large deletion.
+        last_timeout = self.calls.timeout * (1 + len(data) // PART_BYTES)
         async with self._sending:
             if self._is_interrupted:  # The mirror might take the next step for a repetition, or for another part.
                 raise NotExecuted("an earlier step was not confirmed")
@@ -185,8 +187,9 @@ class Target(Side):
             while data:
                 part, rest = bytes(data[: self._part_bytes]), data[self._part_bytes :]
                 step = etcd.MirrorStepRequest(copier=self.copier, number=self._number, action=part, more=bool(rest))
+                timeout = None if rest else last_timeout
                 try:
-                    self.status = self._checked(await self.calls.unary(MIRROR_STEP, step, repeatable=True))
+                    self.status = self._checked(await self.calls.unary(MIRROR_STEP, step, timeout, repeatable=True))
                 except TooLarge:
                     if len(part) < MIN_PART_BYTES:
                         raise

@@ -29,8 +29,8 @@ PUT, REVOKE = "/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseRevoke"
 class Calls(World):
     """A world with the leases 1 to 9, and calls that may wait."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
         for lease in range(1, 10):
             self.decided("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=60))
 
@@ -196,6 +196,19 @@ def test_a_too_large_value_is_refused() -> None:
     leader = {"key": b"e/1", "rev": 7, "lease": 1}
     for outcomes in (world.ask(CAMPAIGN, name=b"e", value=big), world.ask(PROCLAIM, leader=leader, value=big)):
         assert ended(outcomes) == (Status.INVALID_ARGUMENT, "etcdserver: request is too large")
+
+
+@pytest.mark.parametrize(("acquire", "release", "field"), [(LOCK, UNLOCK, "key"), (CAMPAIGN, RESIGN, "leader")])
+def test_a_name_is_refused_if_its_owner_could_not_release_it(acquire: str, release: str, field: str) -> None:
+    world, lease, statuses = Calls(max_request_bytes=1000), -(2**63), set()
+    world.do(c.LeaseGrant(lease, 60))
+    for size in range(400, 1100, 5):
+        [outcome] = world.ask(acquire, name=bytes(size), lease=lease)
+        statuses.add(outcome.status)
+        if outcome.status == Status.OK:
+            world.reply(release, **{field: getattr(METHODS[acquire].response.FromString(outcome.body), field)})
+        assert world.keys() == []
+    assert statuses == {Status.OK, Status.INVALID_ARGUMENT}
 
 
 @pytest.mark.parametrize("error", [NotLeader("nobody"), OutcomeUnknown("lost")])

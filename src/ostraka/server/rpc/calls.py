@@ -99,9 +99,9 @@ class Rpc:
         assert self.keyspace is not None, "the call is on the default keyspace"
         return self.keyspace
 
-    def check_size(self) -> None:
-        """Raise CallRefused if the request is too large for the log."""
-        most = self.member.max_request_bytes
+    def check_size(self, reserve: int = 0) -> None:
+        """Raise CallRefused if the request is too large for the log. `reserve`: bytes by which the limit is lower."""
+        most = max(self.member.max_request_bytes - reserve, 0)
         if self.size > most:
             raise CallRefused(TOO_LARGE, f"a request of {self.size} bytes, where at most {most} are allowed")
 

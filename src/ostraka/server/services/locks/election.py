@@ -72,7 +72,6 @@ class Election:
 
     def campaign(self, rpc: Rpc, ask: Any) -> None:
         """Campaign for leadership. The call is answered when the caller leads."""
-        rpc.check_size()
 
         def elected(packer: Packer, waiter: LockWaiter) -> bytes:
             response = METHODS[CAMPAIGN].response()

@@ -24,6 +24,9 @@ from ostraka.translation.locks import (
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, TOO_MANY_REQUESTS
 from ostraka.transport.http2.errors import Status
 
+RELEASE_BYTES: Final = 64
+"""An upper bound for the bytes that `Unlock` or `Resign` needs beside the name, which `Resign` contains twice."""
+
 
 class LockCall:
     """A gRPC call that is answered when its caller owns the name."""
@@ -40,6 +43,7 @@ class LockCall:
 
     def acquire(self, name: bytes, lease: LeaseId, value: bytes) -> None:
         """Wait for the name."""
+        self._rpc.check_size(len(name) + RELEASE_BYTES)  # Otherwise the request that releases it could be too large.
         user = self._rpc.member.access.identify_for_long(self.call.head, self.call.client_name)
         if not isinstance(user, Caller):
             raise CallRefused((Status.UNKNOWN, user[1]))

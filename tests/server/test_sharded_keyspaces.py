@@ -742,7 +742,7 @@ def test_the_port_of_a_keyspace_names_it_in_each_call(world):
     world.server = ServerConnection(port_router(world.member, world.router, "orders"), lambda: None, 0)
     world.end(PUT, SET)
     assert world.open["orders"].run(world.local.coordinator.snapshot(), lambda found, error: None) is None
-    assert world.end(RANGE, GET, **{KEYSPACE: "default"}).count == 1, "the port decides"
+    assert world.end(RANGE, GET).count == world.end(RANGE, GET, **{KEYSPACE: "orders"}).count == 1
     assert world.end(STATUS, etcd.StatusRequest()).version
     status, text = world.end(MEMBERS, etcd.MemberListRequest())
     assert status == Status.UNIMPLEMENTED and "default port" in text
@@ -750,6 +750,15 @@ def test_the_port_of_a_keyspace_names_it_in_each_call(world):
     stream = world.stream("/etcdserverpb.Lease/LeaseKeepAlive", etcd.LeaseKeepAliveRequest(ID=7))
     world.settle()
     assert stream.heard[0].TTL == 9 and world.local.run(world.local.coordinator.leases.all()).ids == (7,)
+
+
+@pytest.mark.parametrize("other", ["default", "invoices"])
+def test_the_port_of_a_keyspace_refuses_calls_that_name_another_one(world, other):
+    world.server = ServerConnection(port_router(world.member, world.router, "orders"), lambda: None, 0)
+    status, text = world.end(PUT, SET, **{KEYSPACE: other})
+    assert status == Status.INVALID_ARGUMENT and "only the keyspace orders" in text
+    assert world.stream(WATCH, etcd.WatchRequest(), **{KEYSPACE: other}).outcome.status == status
+    assert world.end(RANGE, GET).count == 0
 
 
 def test_a_raised_revision_stays_far_below_that_of_undecided_writes():

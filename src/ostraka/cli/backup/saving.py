@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import VERSION
+from ostraka.api.services import KEYSPACE, VERSION
 from ostraka.backup.whole.locations import Location
 from ostraka.backup.whole.manifest import FORMAT, MANIFEST, PART_FILE, Manifest, Part, size_and_digest
 from ostraka.cli.backup.progress import Progress, in_keys, report
@@ -81,7 +81,8 @@ def _usable_endpoint(options: argparse.Namespace) -> str:
                 _, trailers = client.call_with_trailers("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
                 if VERSION not in trailers:  # Its snapshot would silently lack objects and permissions.
                     raise Refused(f"{endpoint} is etcd, or an older Ostraka: use `ostraka snapshot save`")
-                client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest())  # Its refusal names the role root.
+                # Its refusal names the role root. The port of a sharded keyspace refuses the metadata.
+                client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest(), metadata=((KEYSPACE, "default"),))
                 client.get(b"\0")
                 return str(endpoint)
             except OstrakaError as error:

@@ -23,11 +23,13 @@ from uvicorn.server import ServerState
 
 from ostraka.api.services import KEYSPACE
 from ostraka.server.connections.browsers import BrowserRules
-from ostraka.server.connections.gateway import JsonGateway
+from ostraka.server.connections.gateway import JsonGateway, send_error
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.options import port_refusal
+from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.server import Router
 
 ORIGIN: Final = re.compile(r"https?://([^/]*)", re.IGNORECASE)
@@ -149,10 +151,17 @@ class KeyspacePort:
 
     def __init__(self, app: ASGIApp, keyspace: str) -> None:
         self._app: Final = app
+        self._keyspace: Final = keyspace
         self._header: Final = (b"grpc-metadata-" + KEYSPACE.encode(), keyspace.encode())
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        headers = [field for field in scope["headers"] if field[0] not in (self._header[0], KEYSPACE.encode())]
+        headers = []
+        for field in scope["headers"]:
+            if field[0] not in (self._header[0], KEYSPACE.encode()):
+                headers.append(field)
+            elif refusal := port_refusal(self._keyspace, field[1].decode("latin-1")):
+                await send_error(send, Outcome(*refusal))
+                return
         await self._app({**scope, "headers": [*headers, self._header]}, receive, send)
 
 

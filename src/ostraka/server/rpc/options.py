@@ -69,6 +69,17 @@ def keyspace_named_by(call: ServerCall) -> str | None:
     return None if name == DEFAULT else name
 
 
+def port_refusal(keyspace: str, named: str) -> Refusal | None:
+    """The refusal of a call at the port of a keyspace, if it has named another one. `named` "": it has named none."""
+    if named in ("", keyspace):
+        return None
+    return (
+        Status.INVALID_ARGUMENT,
+        f"ostraka: this port serves only the keyspace {keyspace}, and not {named[:MAX_NAME_LENGTH]!r}: use the default "
+        "port; nothing was done",
+    )
+
+
 def not_sharded(path: str) -> Refusal | None:
     """The refusal of this method on sharded keyspaces. None: they have it, or it ignores keyspaces."""
     for start, reason in _NOT_SHARDED.items():

@@ -33,6 +33,7 @@ from ostraka.server.rpc.options import (
     keyspace_named_by,
     level_of,
     not_sharded,
+    port_refusal,
     restore_refusal,
 )
 from ostraka.server.rpc.runner import answer
@@ -226,18 +227,22 @@ def port_router(member: Member, router: Router, keyspace: str) -> Router:
     port = Router()
     port.fields, port.on_error = router.fields, router.on_error
 
-    def add_name(call: ServerCall) -> None:
+    def add_name(call: ServerCall) -> bool:
+        """False: the call was refused."""
         head = call.head
+        if refusal := port_refusal(keyspace, head.metadata.get(KEYSPACE, "")):
+            Rpc(member, member.tally(head.path), call, 0).refuse(refusal)
+            return False
         metadata = {**head.metadata, KEYSPACE: keyspace}
         call.head = RequestHead(head.path, metadata, head.encoding, head.content_length)
+        return True
 
     def unary(serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
-        add_name(call)
-        serve(call, message)
+        if add_name(call):
+            serve(call, message)
 
     def stream(serve: StreamHandler, call: ServerCall) -> Receiver:
-        add_name(call)
-        return serve(call)
+        return serve(call) if add_name(call) else _WaitingStream(call)
 
     def refuse_list(call: ServerCall, message: bytes) -> None:
         Rpc(member, member.tally(_MEMBER_LIST), call, 0).refuse((Status.UNIMPLEMENTED, _MEMBERS_ARE_ELSEWHERE))

@@ -123,6 +123,14 @@ def test_the_port_of_a_keyspace_does_not_pass_for_other_keyspaces(port: str, tmp
             assert b"only the keyspace orders" in reply.read()
 
 
+def test_a_transaction_adds_at_the_port_of_a_keyspace(port: str) -> None:
+    with Client(port, timeout=30) as client:
+        for amount in (2, 3):
+            with client.transaction() as transaction:
+                transaction.add("sum", amount)
+        assert client.get("sum").value == b"5"
+
+
 def test_a_keyspace_is_usable_at_once_and_survives_restarts_and_the_loss_of_a_member(cluster: Cluster) -> None:
     first, second, third = cluster.nodes
     query = etcd.RangeRequest(key=b"\0", range_end=b"\0")

@@ -33,6 +33,7 @@ from ostraka.errors import (
     KeyNotFound,
     NotExecuted,
     NotOwner,
+    NotSupported,
     OstrakaError,
     OutcomeUnknown,
     Refused,
@@ -169,7 +170,7 @@ class AsyncTransaction(AsyncBasicKV):
 
     def __init__(self, calls: Calls, attempts: Attempts, sessions: CommitSessions | None = None) -> None:
         self._calls = calls
-        self._is_sharded: Final = calls.is_sharded
+        self._is_sharded = calls.is_sharded  # At the port of a keyspace, only a refused commit shows it.
         self._sessions: Final = sessions or CommitSessions(calls)
         self._attempts: Final = attempts
         self._open: bool | None = None  # None: it has not begun. False: it has ended.
@@ -319,7 +320,10 @@ class AsyncTransaction(AsyncBasicKV):
         except Refused as error:
             if isinstance(error.__cause__, OutcomeUnknown):
                 raise error.__cause__ from None  # This call was refused, but an earlier one may have been executed.
-            raise
+            if not (isinstance(error, NotSupported) and any(write.add for write in request.writes)):
+                raise
+            self._is_sharded = True
+            await self._commit()
 
     async def _read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
         assert path == RANGE, "transactions have no other reads"

@@ -763,7 +763,7 @@ FoundKeys = list[tuple[KeyValue, ...] | None]
 
 
 class ReadChanges(msgspec.Struct, frozen=True, gc=False):
-    """Read the changes of ranges from `first` to `last`, in whole revisions. Answer: `ChangePage` or `NotMine`.
+    """Read the changes of ranges from `first` to `last`. Answer: `ChangePage` or `NotMine`.
 
     All transactions that committed at or before `last` must be resolved here.
     """
@@ -774,6 +774,7 @@ class ReadChanges(msgspec.Struct, frozen=True, gc=False):
     with_previous: bool
     max_bytes: int
     is_live: bool = False  # They are for up-to-date watches, which also get compacted changes that are retained.
+    rest: tuple[Sub, int] = (0, 0)  # Continue the first revision: see `ChangePage.rest`.
 
 
 class ChangePage(Reply, frozen=True, tag=78):
@@ -784,6 +785,8 @@ class ChangePage(Reply, frozen=True, tag=78):
     compacted: Timestamp
     newest: Timestamp  # As in `HeldRanges`.
     has_locks: bool
+    # The page ends within the revision after `upto`: the next change, and the bytes that were read before it.
+    rest: tuple[Sub, int] | None = None
 
 
 class ReadLoad(msgspec.Struct, frozen=True, gc=False):

@@ -13,7 +13,7 @@ from ostraka.errors import Refused
 from ostraka.node.keyspaces import pulled_feed
 from ostraka.node.keyspaces.pulled_feed import PulledFeed
 from ostraka.sharding.commands import BeginMove, Decide
-from ostraka.sharding.groups import changes
+from ostraka.sharding.groups import changes, shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.sharding.steps import Propose
 
@@ -185,3 +185,46 @@ def test_an_omitted_previous_value_is_not_taken_for_an_empty_one(cluster, monkey
     revision = cluster.put(1, b"k", b"1").revision
     cluster.pause(100)
     assert events == [(revision, b"k", "unread", b"1")]
+
+
+def put_many(cluster, value):
+    """Write 30 keys in each of two groups at one revision. Returns the revision and the keys."""
+    keys = [b"%c%02d" % (letter, number) for number in range(30) for letter in b"kx"]
+    written = c.Txn((), tuple(c.Put(key, value) for key in keys))
+    return cluster.run(1, cluster.at(1).coordinator.execute(written)).revision, keys
+
+
+@pytest.mark.parametrize("is_live", [True, False])
+def test_a_large_revision_is_read_in_parts_that_outlast_the_time_limit_of_a_round(cluster, monkeypatch, is_live):
+    monkeypatch.setattr(pulled_feed, "PAGE_BYTES", changes.ROW_BYTES)
+    watches, read_changes, sizes = Watches(cluster), shard.read_changes, []
+
+    def read_and_count(*arguments):
+        found = read_changes(*arguments)
+        sizes.append(len(found[0]))
+        return found
+
+    monkeypatch.setattr(shard, "read_changes", read_and_count)
+    before, _ = put_many(cluster, b"old")
+    events = watches.watch(b"k", b"z", before + 1) if is_live else None
+    cluster.pause(100)
+    cluster.hold = lambda sender, to, frame: to == 5
+    revision, keys = put_many(cluster, b"new")
+    events = events if is_live else watches.watch(b"k", b"z", revision)
+    for _ in range(60):  # Each answer takes so long that one round gets only some of the parts.
+        cluster.pause(600)
+        held, cluster.held = cluster.held, []
+        for send in held:
+            send()
+    assert events == [(revision, key, b"old", b"new") for key in keys] and max(sizes) == 2
+
+
+def test_the_previous_values_of_a_revision_are_limited_in_all_its_parts_together(cluster, monkeypatch):
+    monkeypatch.setattr(pulled_feed, "PAGE_BYTES", changes.ROW_BYTES)
+    monkeypatch.setattr(changes, "MAX_PREVIOUS_BYTES", 11 * changes.ROW_BYTES)
+    before, _ = put_many(cluster, b"old")
+    events = Watches(cluster).watch(b"k", b"l", before + 1)
+    cluster.pause(100)
+    put_many(cluster, b"new")
+    cluster.pause(500)
+    assert [previous for _, _, previous, _ in events] == [b"old"] * 10 + ["unread"] * 20

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
+from msgspec.structs import replace
+
 from ostraka.database.commands import HistoryPage, KeyValue
 from ostraka.database.mvcc import UNREAD
 from ostraka.database.watches.watch_index import Interval
@@ -71,6 +73,8 @@ class PulledFeed:
         self._was_outgrown = False  # A watch began during a read that lacked its keys. So the next one reads all keys.
         self._requested: Timestamp = 0  # The revision from which watches wait for the history.
         self._page: tuple[Timestamp, Interest, HistoryPage] | None = None  # The answer to this request.
+        # The parts of a large revision that were read so far, with their query, by `is_live` and group.
+        self._parts: Final[dict[bool, dict[GroupId, tuple[ReadChanges, ChangePage]]]] = {True: {}, False: {}}
         self._previous: dict[tuple[bytes, Timestamp], KeyValue | None] = {}  # For the last changes handed out.
 
     def close(self) -> None:
@@ -82,6 +86,7 @@ class PulledFeed:
             return
         if not self._is_needed():
             self._has_slept, self._page, self._previous = True, None, {}
+            self._parts.update({True: {}, False: {}})
         elif self._requested or self._has_slept or self._keyspace.revision > self.revision:
             self._is_reading = True
             self._keyspace.run(self._round(), self._round_ended)
@@ -189,7 +194,10 @@ class PulledFeed:
         }
         found = yield from all_of([self._read_group(snapshot, *each) for each in queries.items()])
         pages = [each for each in found if isinstance(each, ChangePage)]
-        return _merge(pages, last) if len(pages) == len(found) else None
+        if len(pages) < len(found):
+            return None
+        self._parts[is_live].clear()
+        return _merge(pages, last)
 
     def _is_idle(self, group: GroupId, snapshot: Snapshot, first: Timestamp) -> bool:
         """True if the snapshot proves that a group has no changes from `first` on.
@@ -202,13 +210,33 @@ class PulledFeed:
 
     def _read_group(self, snapshot: Snapshot, group: GroupId, query: ReadChanges) -> Work[ChangePage | NotMine]:
         yield from wait_for_versions(self._ledger, group, snapshot)
-        found: ChangePage | NotMine = yield Ask(group, query)
+        found = yield from self._read_parts(group, query)
         if isinstance(found, NotMine):  # The replica has not adopted the range yet, or the snapshot is old.
             yield Pause(ROUND_PAUSE)
             yield ReadIndex(group)
             yield ReadIndex(self._ledger)
-        elif not found.has_locks:
+        elif not found.has_locks and group not in self._parts[query.is_live]:  # Parts may be older than the snapshot.
             self._quiet[group] = snapshot.needed.get(group, 0), found.newest
+        return found
+
+    def _read_parts(self, group: GroupId, query: ReadChanges) -> Work[ChangePage | NotMine]:
+        """Read a page that has at least the whole first revision.
+
+        One query for a large revision would stall its replica, time out, and be repeated at all others. Its parts may
+        take longer than a round, too. So they are kept until all groups have answered.
+        """
+        parts, whole = self._parts[query.is_live], replace(query, last=query.first)
+        is_begun = group in parts and parts[group][0] == whole
+        found: ChangePage | NotMine = parts[group][1] if is_begun else (yield Ask(group, query))
+        while isinstance(found, ChangePage) and found.rest is not None and found.upto < query.first:
+            changes, following = found.changes, replace(whole, rest=found.rest)
+            parts[group] = whole, found
+            yield Pause(0)  # A local replica answers at once.
+            found = yield Ask(group, following)
+            if isinstance(found, ChangePage):
+                changes += found.changes
+                found = replace(found, changes=changes)
+                parts[group] = whole, found
         return found
 
 

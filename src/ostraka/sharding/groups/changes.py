@@ -15,12 +15,12 @@ from ostraka.sharding.groups.locks import contains
 ROW_BYTES: Final = 256
 """The size with which each change counts towards the limit of a page, besides its key and values."""
 MAX_PREVIOUS_BYTES: Final = 64 << 20
-"""Size of a page above which further previous values are `UNREAD`. Only a single revision can be that large."""
+"""Size of a revision in one group above which further previous values are `UNREAD`."""
 
 
-def _history(table: TableView, first: Timestamp) -> Iterator[tuple[KeyValue, int]]:
-    """All versions from this revision on, each with its `sub`."""
-    for name, row in table.scan(b"h" + mvcc.encode_change_id(first, 0), b"i"):
+def _history(table: TableView, first: Timestamp, sub: int = 0) -> Iterator[tuple[KeyValue, int]]:
+    """All versions from this change on, each with its `sub`."""
+    for name, row in table.scan(b"h" + mvcc.encode_change_id(first, sub), b"i"):
         yield mvcc.decode_pair(row), int.from_bytes(name[-4:], "big")
 
 
@@ -40,30 +40,33 @@ def read_history(table: TableView, query: ReadHistory, compacted: Timestamp) -> 
 
 def read_changes(
     table: TableView, query: ReadChanges, compacted: Timestamp
-) -> tuple[list[tuple[KeyValue, KeyValue | None, int]], Timestamp]:
-    """The fields `changes` and `upto` of a `ChangePage`."""
+) -> tuple[list[tuple[KeyValue, KeyValue | None, int]], Timestamp, tuple[int, int] | None]:
+    """The fields `changes`, `upto` and `rest` of a `ChangePage`. Only at twice its size, it ends within a revision."""
     if query.first < compacted:
-        return [], query.first - 1
+        return [], query.first - 1, None
+    first_sub, earlier = query.rest
     starts = [keys.start for keys in query.ranges]
     changes: list[tuple[KeyValue, KeyValue | None, int]] = []
     latest: dict[bytes, KeyValue] = {}
     size = revision = 0
-    for pair, sub in _history(table, query.first):
+    for pair, sub in _history(table, query.first, first_sub):
         if pair.mod_revision > query.last:
             break
         if size >= query.max_bytes and pair.mod_revision != revision:
-            return changes, revision
+            return changes, revision, None
+        if size >= 2 * query.max_bytes:
+            return changes, revision - 1, (sub, earlier + size)
         revision = pair.mod_revision
         size += ROW_BYTES + len(pair.key) + len(pair.value)
         if contains(query.ranges[bisect_right(starts, pair.key) - 1], pair.key):
             old: KeyValue | None = None
             if query.with_previous and pair.version != 1:
-                is_full = size > MAX_PREVIOUS_BYTES
+                is_full = earlier + size > MAX_PREVIOUS_BYTES
                 old = mvcc.UNREAD if is_full else latest.get(pair.key) or _previous(table, pair, compacted)
                 size += 0 if old is None else len(old.value)
             changes.append((pair, old, sub))
             latest[pair.key] = pair
-    return changes, query.last
+    return changes, query.last, None
 
 
 def _previous(table: TableView, pair: KeyValue, compacted: Timestamp) -> KeyValue | None:

@@ -257,8 +257,9 @@ class Shard(GroupMachine):
 
     def _change_page(self, query: ReadChanges) -> ChangePage:
         state = self._state
-        changes, upto = read_changes(self._table, query, state.removable if query.is_live else state.compacted)
-        return ChangePage(changes, upto, state.compacted, max(self._newest, state.floor), bool(self._locks.holders()))
+        changes, upto, rest = read_changes(self._table, query, state.removable if query.is_live else state.compacted)
+        newest = max(self._newest, state.floor)
+        return ChangePage(changes, upto, state.compacted, newest, bool(self._locks.holders()), rest)
 
     def _read_at(self, query: Range, timestamp: Timestamp) -> FoundAt | NotMine | Failure:
         is_simple = not (query.range_end or query.count_only or query.sort_target or mvcc.is_filtered(query))

@@ -263,3 +263,9 @@ def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
     unit.write_text(text.replace(program, shlex.quote(sys.executable)))
     found = subprocess.run(["systemd-analyze", "verify", str(unit)], capture_output=True, text=True, check=False)
     assert (found.returncode, found.stderr) == (0, "")
+
+
+def test_data_nodes_get_zones_in_a_release_of_an_older_chart() -> None:
+    """With `--reuse-values`, Helm takes the defaults of the old chart. So a newer setting is absent, as with `null`."""
+    assert rendered("--set", "dataNodes=6,zoneField=null,joinSecret=null") == rendered("--set", "dataNodes=6")
+    assert "OSTRAKA_ZONE" not in str(rendered("--set", "dataNodes=6,zoneField="))

@@ -94,11 +94,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            {{- if and (int .Values.dataNodes) .Values.zoneField }}
+            {{- /* After `--reuse-values`, a release of an older chart lacks the defaults of newer settings. */}}
+            {{- $zoneField := dig "zoneField" "metadata.labels['topology.kubernetes.io/zone']" .Values.AsMap }}
+            {{- if and (int .Values.dataNodes) $zoneField }}
             - name: OSTRAKA_ZONE
               valueFrom:
                 fieldRef:
-                  fieldPath: {{ .Values.zoneField }}
+                  fieldPath: {{ $zoneField }}
             {{- end }}
             {{- if and .data .Values.joinSecret }}
             - name: OSTRAKA_JOIN_USER

@@ -374,6 +374,26 @@ def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
     assert cluster.get(3, b"k") == b"1"
 
 
+@pytest.mark.parametrize("returning", [4, 5])
+@pytest.mark.parametrize("target_drains", [False, True])
+def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
+    cluster, monkeypatch, returning, target_drains
+):
+    """If the move were canceled in favor of 1 and 4, the group would elect a leader with 5, and then wait for 4."""
+    monkeypatch.setattr(reports, "STALLED_REPORTS", 3)
+    cluster.place(1, 4, 5)
+    down = {number: cluster.kill(number) for number in (4, 5)}
+    cluster.begin(1, 4, 2)
+    if target_drains:
+        cluster.do(c.SetNodeState(2, c.NodeState.DRAINING))
+    cluster.wait(8)
+    assert findings(cluster)[0] == "there is no quorum in group 2"
+    monkeypatch.setattr(placer, "plan", lambda overview: [])  # The group may be faster than the planner.
+    cluster.revive(down[returning])
+    cluster.until(lambda: not cluster.placement.is_changing)
+    cluster.put(1, b"k", b"2")
+
+
 def test_a_replica_that_fills_a_node_unexpectedly_does_not_move_back():
     cluster = Five()
     cluster.do(c.CreatePlacedKeyspace("orders", (), 1, ((1,), (2,), (2,), (3,), (4,), (5,))))

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ostraka.model.ids import GroupId, NodeId
+from ostraka.model.placement import Placement, ReplicaState
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import obstacles
 from ostraka.node.placement.ring import dead_owners
@@ -61,7 +62,7 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
         advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
         yield PlacementProblem("most nodes don't report to the answering member, so no replica is moved", advice)
         return
-    lost = [each for each in groups if not overview.may_have_quorum(groups[each])]
+    lost = [each for each in groups if _lacks_quorum(overview, groups[each])]
     if down := [each for each in lost if _absent(overview, [each])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {_RESTORE}"
         yield PlacementProblem(f"there is no quorum in {_groups(down)}", advice, outage=True)
@@ -79,6 +80,14 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
         yield PlacementProblem(what, "check its disk, and that it reaches the peer URLs of all other nodes")
+
+
+def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
+    """True if too few replicas are alive. A new one may seem to complete the quorum, but gets no data without it."""
+    group, joining = placement.group, placement.nodes_in(ReplicaState.JOINING)
+    has_stalled = any((group, node) in overview.stalled for node in joining)
+    has_leader = overview.alive([overview.usage_of(group).leader])
+    return not overview.may_have_quorum(placement) or (has_stalled and not has_leader)
 
 
 def _stranded(overview: Overview) -> Iterator[PlacementProblem]:

@@ -177,7 +177,8 @@ class _Plan:
         kept = [each for each in kept if each not in useless]
         if len(kept) < len(target) or 2 * len(set(alive) & set(target)) <= len(target):
             kept += [each for each in alive if each not in target]
-            if kept and tuple(kept) != target:
+            # A leader carries out any change. Without a living majority of the new replicas, the group would stop.
+            if 2 * len(self._overview.alive(kept)) > len(kept) and tuple(kept) != target:
                 self._begin(placement, kept, "the last change is canceled")
 
     def _repair(self, placement: Placement) -> None:

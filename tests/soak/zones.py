@@ -178,6 +178,7 @@ def soak(cluster, dice, seconds):
             try:
                 await_placement(client, ZONES)
                 inject_faults(cluster, dice, seconds)
+                await_placement(client, ZONES)  # After a slow restart, a zone may have two replicas of a group.
                 replace_zone(cluster, client, load)
             finally:
                 load.stopping.set()

@@ -9,6 +9,7 @@ from ostraka.database import commands as c
 from ostraka.database.cluster import keyspaces, nodes, placement
 from ostraka.database.digest import TrackedTable
 from ostraka.model.placement import MAX_GROUPS, ReplicaState
+from ostraka.node.placement.findings import problems
 from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview
 from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, obstacles, plan
 from ostraka.storage.table.memory_store import MemoryStore
@@ -266,3 +267,15 @@ def test_a_canceled_move_between_processes_leaves_one_replica_on_their_machine()
     catalog.set_state(1, c.NodeState.REMOVED)
     catalog.settle()
     assert len(catalog.counts.keys() & {3, 4}) == 1
+
+
+def test_a_group_that_depends_on_one_zone_is_a_problem_while_it_could_use_another():
+    catalog = Catalog("abcabc").create(1)
+    catalog.contact = dict.fromkeys((1, 4), Contact.DEAD)
+    catalog.settle()
+    assert not [*problems(catalog.overview())]
+    catalog.contact.clear()
+    catalog.plan()
+    assert [each.what for each in problems(catalog.overview())] == ["the loss of one zone would stop group 2"]
+    catalog.settle()
+    assert not [*problems(catalog.overview())]

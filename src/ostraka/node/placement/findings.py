@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -70,6 +72,9 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
         absent = _absent(overview, weak)
         advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
         yield PlacementProblem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
+    if crowded := [each for each in groups if each not in lost and _depends_on_a_zone(overview, groups[each])]:
+        advice = "wait until replicas have moved to the other zones, whose nodes must run and have room"
+        yield PlacementProblem(f"the loss of one zone would stop {_groups(crowded)}", advice)
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
         advice = f"{_CHECK} {name}; if it never runs again, `ostraka bucket ring --drop {node:x}` restores them"
@@ -88,6 +93,14 @@ def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
     has_stalled = any((group, node) in overview.stalled for node in joining)
     has_leader = overview.alive([overview.usage_of(group).leader])
     return not overview.may_have_quorum(placement) or (has_stalled and not has_leader)
+
+
+def _depends_on_a_zone(overview: Overview, placement: Placement) -> bool:
+    """True if one zone has half of a group's replicas, and the cluster has enough zones to avoid that."""
+    views, nodes = overview.nodes, placement.source
+    zones = {view.node.zone for view in views.values() if view.takes_replicas and view.contact is not Contact.DEAD}
+    most = max(Counter(views[node].node.zone for node in nodes if node in views).values(), default=0)
+    return 2 * most >= len(nodes) > 2 * math.ceil(len(nodes) / max(len(zones), 1))
 
 
 def _stranded(overview: Overview) -> Iterator[PlacementProblem]:

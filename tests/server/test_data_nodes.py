@@ -173,6 +173,25 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
         assert len(member.group.query(c.ListNodes())) == 1
 
 
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        "--listen-metrics-urls={taken}",
+        "--listen-client-http-urls={taken}",
+        "--listen-keyspace-urls=orders={taken}",
+        "--listen-client-urls=http://127.0.0.1:{free} --processes=2 --process-peer-port={free}",
+        "--listen-client-urls=https://127.0.0.1:{free} --cert-file={file} --key-file={file}",
+    ],
+)
+@in_loop
+async def test_a_node_that_could_not_start_is_not_added(tmp_path, wrong):
+    (tmp_path / "empty").touch()
+    async with running(flags(tmp_path, "m")) as member:
+        more = wrong.format(taken=member.url, free=free_ports(1)[0], file=tmp_path / "empty").split()
+        assert await refusal(flags(tmp_path, "d", f"--join={member.url}", *more))
+        assert len(member.group.query(c.ListNodes())) == 1
+
+
 @in_loop
 async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
     ca = Authority(tmp_path / "ca")

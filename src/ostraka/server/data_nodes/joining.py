@@ -9,6 +9,8 @@ Evidence: tests/server/test_data_nodes.py.
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from typing import Final
 
 from ostraka.database.commands import COMMAND_VERSION, Node
@@ -43,10 +45,19 @@ def new_node(config: ServerConfig, machine: NodeId = 0) -> Node:
     return describe(config, added_member_id(config.initial_advertise_peer_urls, disk), disk, machine)
 
 
-def require_free_ports(flag: str, urls: tuple[str, ...]) -> None:
-    """Raise ConfigurationError unless a node can listen there. The cluster must not get one that can't start."""
-    for url in urls:
-        try:
-            bind(*endpoint(url)).close()
-        except OSError as error:
-            raise ConfigurationError(f"{flag}: can't listen on {url}: {error.strerror}; choose another") from error
+def require_free_ports(*flags: tuple[str, Sequence[str]]) -> None:
+    """Raise ConfigurationError unless a node can listen on the URLs of all these flags at the same time.
+
+    The cluster must not get a node that can't start.
+    """
+    with ExitStack() as held:
+        for flag, urls in flags:
+            for url in urls:
+                try:
+                    bind(*endpoint(url)).close()
+                except OSError as error:
+                    problem = f"{flag}: can't listen on {url}: {error.strerror}; choose another"
+                    raise ConfigurationError(problem) from error
+            for url in urls:
+                with suppress(OSError):  # The URLs of one flag may share a socket.
+                    held.enter_context(bind(*endpoint(url)))

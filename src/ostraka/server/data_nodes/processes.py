@@ -85,7 +85,7 @@ class Processes:
                 log.warning("%s.%d was removed from the cluster: delete %s", config.name, number, folder)
             elif is_wanted or folder.exists():  # Its groups could lose their majority if it were left out.
                 self._configs.append(each := process_config(config, number))
-                require_free_ports("--process-peer-port", each.listen_peer_urls)
+                require_free_ports(("--process-peer-port", each.listen_peer_urls))
                 if not is_wanted:
                     log.warning("%s exceeds --processes, and runs until `ostraka node remove` ends it", each.name)
 

@@ -28,7 +28,7 @@ from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity, read_identity
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
-from ostraka.transport.tls import Credentials, TlsConfig
+from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.urls import endpoint
 
 if TYPE_CHECKING:
@@ -125,6 +125,14 @@ def load_credentials(config: ServerConfig, tls: TlsConfig, urls: Sequence[str]) 
         hosts = {endpoint(url)[0] for url in urls if url.startswith("https://")}
         tls = with_generated_certificate(tls, directory, hosts.difference(ALL_ADDRESSES))
     return Credentials(tls)
+
+
+def load_client_credentials(config: ServerConfig) -> Credentials | None:
+    """Load the certificates of the ports for clients and metrics. None: these use no TLS."""
+    listened = *config.grpc_and_http_urls, *[url for urls in config.listen_keyspace_urls.values() for url in urls]
+    if not any(map(uses_tls, (*listened, *config.listen_metrics_urls))):
+        return None
+    return load_credentials(config, config.client_tls, (*listened, *config.advertise_client_urls))
 
 
 def _keys_of_others(config: ServerConfig) -> Mapping[str, bytes]:

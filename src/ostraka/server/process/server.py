@@ -217,11 +217,7 @@ class Server:
         for directory in config.directories:
             disk_space.release_reserve_if_full(directory)
         self._scale = min(map(disk_space.volume_scale, config.directories))
-        if not self._tls_sockets.isdisjoint([*self._client_sockets, *self._keyspace_sockets, *self._metrics_sockets]):
-            keyspace_urls = [url for urls in config.listen_keyspace_urls.values() for url in urls]
-            self._client_credentials = bootstrap.load_credentials(
-                config, config.client_tls, (*config.grpc_and_http_urls, *config.advertise_client_urls, *keyspace_urls)
-            )
+        self._client_credentials = bootstrap.load_client_credentials(config)
         credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
         identity, birth = bootstrap.load_or_create_identity(config, disk, self._dice, self._joined, keys)
         self._addresses = bootstrap.initial_addresses(birth)

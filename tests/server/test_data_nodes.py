@@ -193,6 +193,19 @@ async def test_a_node_that_could_not_start_is_not_added(tmp_path, wrong):
 
 
 @in_loop
+async def test_a_member_does_not_get_the_peer_url_of_a_data_node(tmp_path):
+    """The data node would be refused at its next start with another zone or version."""
+    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=TEST_TIMEOUT) as client:
+        _, joined = await prepare(flags(tmp_path, "d", f"--join={member.url}"))
+        urls = joined.node.peer_urls
+        for method, fields in (("MemberAdd", {}), ("MemberUpdate", {"ID": member.member.id})):
+            with pytest.raises(errors.Refused, match="Peer URLs already exists"):
+                await call(client, f"/etcdserverpb.Cluster/{method}", peerURLs=urls, **fields)
+        await call(client, "/ostraka.v1.Nodes/Remove", node="d")
+        await call(client, "/etcdserverpb.Cluster/MemberAdd", peerURLs=urls)
+
+
+@in_loop
 async def test_joining_needs_root_and_calls_keep_their_user(tmp_path):
     ca = Authority(tmp_path / "ca")
     (cert, key), ann = ca.issue("root", ["127.0.0.1"]), ca.issue("ann")  # A node's own name must give no rights.

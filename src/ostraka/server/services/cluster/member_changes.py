@@ -223,7 +223,7 @@ class MemberAdd(MemberChange):
             return MEMBER_EXISTS
         if not view.byzantine and any(node not in view.addresses for node in view.configuration.everyone()):
             return UNHEALTHY  # A new cluster has not recorded all addresses yet.
-        if any(
+        if _is_of_data_node(self.host, self.peer_urls) or any(
             place.status is MembershipStatus.MEMBER and set(place.peer_urls) & set(self.peer_urls)
             for place in view.addresses.values()
         ):
@@ -321,7 +321,9 @@ class MemberUpdate(MemberChange):
         self.peer_urls: Final = peer_urls
 
     def objection(self, view: MembershipView) -> Refusal | None:
-        return None if self.node in view.configuration.everyone() else MEMBER_NOT_FOUND
+        if self.node not in view.configuration.everyone():
+            return MEMBER_NOT_FOUND
+        return PEER_URLS_EXIST if _is_of_data_node(self.host, self.peer_urls) else None
 
     def is_done(self, view: MembershipView) -> bool:
         place = view.addresses.get(self.node)
@@ -332,6 +334,13 @@ class MemberUpdate(MemberChange):
 
     def target(self, view: MembershipView) -> Members:
         return view.configuration
+
+
+def _is_of_data_node(host: Host, peer_urls: tuple[str, ...]) -> bool:
+    """True if a data node has one of these peer URLs."""
+    directory = host.links.directory
+    present = [each for each in directory.data_nodes.values() if each.id not in directory.removed]
+    return any(url in each.peer_urls for each in present for url in peer_urls)
 
 
 def may_add_voter(voters: tuple[NodeId, ...], running: AbstractSet[NodeId]) -> bool:

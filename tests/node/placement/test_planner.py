@@ -273,9 +273,19 @@ def test_a_group_that_depends_on_one_zone_is_a_problem_while_it_could_use_anothe
     catalog = Catalog("abcabc").create(1)
     catalog.contact = dict.fromkeys((1, 4), Contact.DEAD)
     catalog.settle()
-    assert not [*problems(catalog.overview())]
+    assert [each.what for each in problems(catalog.overview())] == ["these data nodes are dead: n1, n4"]
     catalog.contact.clear()
     catalog.plan()
     assert [each.what for each in problems(catalog.overview())] == ["the loss of one zone would stop group 2"]
     catalog.settle()
+    assert not [*problems(catalog.overview())]
+
+
+def test_a_dead_data_node_is_a_problem_until_it_is_removed():
+    """It has no replicas, but it would keep the command version from rising."""
+    catalog = Catalog("abc")
+    catalog.contact[1] = Contact.DEAD
+    [problem] = problems(catalog.overview())
+    assert "n1" in problem.what and "ostraka node remove" in problem.advice
+    catalog.set_state(1, c.NodeState.REMOVED)
     assert not [*problems(catalog.overview())]

@@ -58,7 +58,7 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
     """All problems of the placement, the worst first."""
     groups = overview.placements.groups
     yield from _stranded(overview)
-    if not groups and not (overview.buckets and overview.has_data_nodes):
+    if not groups and not overview.has_data_nodes:
         return
     if overview.is_cut_off:
         advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
@@ -85,6 +85,11 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
         yield PlacementProblem(what, "check its disk, and that it reaches the peer URLs of all other nodes")
+    if dead := [
+        node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member
+    ]:
+        advice = "start them, or run `ostraka node remove` for each; until then, an upgrade can't end"
+        yield PlacementProblem(f"these data nodes are dead: {overview.names(dead)}", advice)
 
 
 def _lacks_quorum(overview: Overview, placement: Placement) -> bool:

@@ -72,6 +72,8 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(cluster, t
     assert saved_pairs(tmp_path / "all/orders.db") == dict.fromkeys(PAIRS, b"moved")
     assert [lease_ttls(open_backup(tmp_path / name)) for name in ("o.db", "all/orders.db")] == [[(-7, 600)]] * 2
     assert "missing" not in capsys.readouterr().out.lower().partition("orders.db")[2]
+    assert main(["recover", str(member.data), "--without-keyspaces", "--data-dir", str(tmp_path / "new")]) == 0
+    assert "Stop the old data nodes, too: d1, d2." in capsys.readouterr().out
     assert main(["recover", str(member.data), "--save-keyspaces", str(tmp_path / "some")]) == 1
     assert "its replicas were on d1" in capsys.readouterr().out and not (tmp_path / "some/orders.db").exists()
     assert main(["recover", str(first.data)]) != 0 and "add the --data-dir of a member" in capsys.readouterr().err

@@ -18,6 +18,7 @@ from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import nodes
+from ostraka.database.commands import NodeState
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
@@ -86,6 +87,10 @@ def recover(arguments: Sequence[str]) -> int:
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
         print("Then add the other members with `ostraka member add`.")
     print("Never start the members of the old cluster again.")
+    known = [each for each in nodes.known(recovered.table) if each.state is not NodeState.REMOVED]
+    if data_nodes := sorted(each.name for each in known if not each.is_member):
+        print(f"Stop the old data nodes, too: {printable(', '.join(data_nodes))}.")
+        print("They accept writes that the new cluster never gets. Let them join it with empty directories.")
     return DONE
 
 

@@ -58,6 +58,12 @@ def test_a_refusal_changes_nothing(store, command, reason) -> None:
     assert listed(store) == (MEMBER, NODE)
 
 
+def test_a_data_node_keeps_a_name_that_a_member_takes_later(store) -> None:
+    assert store.do(c.Publish(c.MemberInfo(1, NODE.name, MEMBER.peer_urls, MEMBER.client_urls), 11)) == c.Done()
+    assert store.do(c.UpdateNode(replace(NODE, zone="west"))) == c.Done()
+    assert [(each.name, each.zone) for each in listed(store)] == [("d", ""), ("d", "west")]
+
+
 def test_a_removal_frees_name_and_urls_but_not_the_id(store, monkeypatch) -> None:
     monkeypatch.setattr(nodes, "MAX_NODES", 2)
     assert "at most 2 nodes" in store.do(c.AddNode(replace(NODE, id=8))).message

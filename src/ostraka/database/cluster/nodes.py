@@ -57,7 +57,9 @@ def update(table: TrackedTable, command: UpdateNode) -> Done | Failure:
     present = find(table.table, node.id)
     if present is None:
         return unknown(f"{node.id:x}")
-    refused = _identity_error(present, node) or (None if present.is_member else _conflict(table.table, node))
+    # Members choose their names freely, as in etcd. A data node keeps its own even if a member has taken it since.
+    is_checked = not present.is_member and (node.name, node.peer_urls) != (present.name, present.peer_urls)
+    refused = _identity_error(present, node) or (_conflict(table.table, node) if is_checked else None)
     return refused or _put(table, replace(node, state=present.state, is_member=present.is_member))
 
 

@@ -6,7 +6,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.database.cluster import catalog
-from ostraka.database.commands import VERSION_12, AddNode, FindNode, ListNodes, ReadStatus, TokenRenew, encode
+from ostraka.database.commands import (
+    VERSION_12,
+    AddNode,
+    FindNode,
+    ListNodes,
+    NodeState,
+    ReadStatus,
+    TokenRenew,
+    encode,
+)
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.requests import Request
@@ -45,6 +54,16 @@ class DataNodes:
         """True if this data node runs, and finds itself in its catalog."""
         group = self._world.members[node].group
         return group is not None and group.query(FindNode(node)) is not None
+
+    def stop_unreachable(self) -> None:
+        """Stop the removed data nodes that know no present member, as an operator would. Nobody can tell them."""
+        world = self._world
+        groups = [group for node in world.nodes if (group := world.members[node].group) is not None]
+        removed = {each.id for group in groups for each in group.query(ListNodes()) if each.state is NodeState.REMOVED}
+        for node in sorted(removed.intersection(self.ids)):
+            if (peers := world.network.peers_of(node)) and peers.isdisjoint(world.nodes):
+                world.members[node].removed = True
+                world.crash(node)
 
     def are_registered(self) -> bool:
         """True without data nodes, or if all nodes know each other's zones. New data is then spread over all."""

@@ -445,6 +445,7 @@ class World:
         self.workload.served.clear()
         self.wait_until(lambda: not self.member_churn.replacing, "lost nodes were replaced")
         self.wait_until(self._removed_members_ended, "removed nodes have ended")
+        self.data_nodes.stop_unreachable()
         self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
         self.wait_until(
             lambda: len(self.workload.served) == len(self.serving_nodes), "nodes have served a client", self._excuse

@@ -90,8 +90,10 @@ class NodeChanges(RecurringFault):
     def _change_state(self, world: World, catalog: Group) -> None:
         """Drain any node. If one drains already, wait for it, remove it, or let it take replicas again."""
         living = world.living_nodes
-        draining = [each.id for each in catalog.query(ListNodes()) if each.state is NodeState.DRAINING]
-        command = SetNodeState(self._pick(living), NodeState.DRAINING)
+        known = catalog.query(ListNodes())
+        draining = [each.id for each in known if each.state is NodeState.DRAINING]
+        active = sum([each.state is NodeState.ACTIVE for each in known])  # Late commands must not drain all nodes.
+        command = SetNodeState(self._pick(living), NodeState.DRAINING, active)
         for node in [each for each in draining if each in living][:1]:
             is_empty = all(node not in holders for holders, _ in _replica_sets(world, catalog))
             if not is_empty and roll(self._dice, 4):

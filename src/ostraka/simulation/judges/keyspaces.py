@@ -239,8 +239,10 @@ class KeyspaceJudge:
             history.replay()
             self._report_effects(history)
         for call in sorted(self.calls, key=lambda each: (each.watch is not None, each.called)):
+            # A watch from revision 1 that has seen nothing yet may resume in a later keyspace, from its beginning.
+            latest = NEVER if call.watch is not None and call.watch.request.start == 1 else call.answered
             possible = [
-                each for each in self._histories.values() if each.name == call.keyspace and each.opened <= call.answered
+                each for each in self._histories.values() if each.name == call.keyspace and each.opened <= latest
             ]
             compacted = max(self.compactions.get(call.keyspace, ()), default=-1)
             reasons = {each.number: each.violation(call, compacted) for each in reversed(possible)}

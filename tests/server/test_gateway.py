@@ -562,17 +562,21 @@ async def test_stopping_ends_streams():
 
 
 @in_loop
-async def test_the_port_of_a_keyspace_ignores_headers_that_name_one():
-    """Otherwise the call would have two names."""
-    seen = []
+async def test_the_port_of_a_keyspace_names_it_once_and_refuses_other_names():
+    seen, sent = [], []
 
     async def app(scope, receive, send):
         seen.extend(scope["headers"])
 
+    async def send(message):
+        sent.append(message)
+
     rest, name = (b"accept", b"*/*"), (b"grpc-metadata-ostraka-keyspace", b"orders")
-    headers = [(b"ostraka-keyspace", b"orders"), (name[0], b"other"), rest]
-    await KeyspacePort(app, "orders")({"headers": headers}, None, None)
+    for named in (b"orders", b"other"):
+        headers = [(b"ostraka-keyspace", b"orders"), (name[0], named), rest]
+        await KeyspacePort(app, "orders")({"headers": headers}, None, send)
     assert seen == [rest, name]
+    assert sent[0]["status"] == 400 and b"serves only the keyspace orders" in sent[1]["body"]
 
 
 @in_loop

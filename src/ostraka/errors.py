@@ -176,6 +176,13 @@ class Interrupted(Lost, OutcomeUnknown):
     """The lease, lock or leadership was lost during a call, which may have had effects before."""
 
 
+class SelfConflict(OutcomeUnknown):
+    """A `transactional` function has itself changed what its transaction had read, outside of that transaction.
+
+    The transaction was not executed, but the other writes were. Correct the function.
+    """
+
+
 class SessionExpired(OutcomeUnknown):
     """The cluster no longer knows the session or the reply. The request may have been executed."""
 

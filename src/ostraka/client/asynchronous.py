@@ -24,7 +24,16 @@ from ostraka.client.locks import AsyncElection, AsyncLock
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
 from ostraka.client.session import AsyncSession
-from ostraka.client.transactions import Answer, Arguments, AsyncFunction, AsyncTransaction, Attempts, CommitSessions
+from ostraka.client.transactional import Transactional, TransactionParameter
+from ostraka.client.transactions import (
+    Answer,
+    Arguments,
+    AsyncFunction,
+    AsyncMethod,
+    AsyncTransaction,
+    Attempts,
+    CommitSessions,
+)
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict, OstrakaError
 from ostraka.model.consistency import Consistency
@@ -195,9 +204,15 @@ class AsyncClient(AsyncKV):
     def _attempt(self, attempts: Attempts) -> AsyncTransaction:
         return AsyncTransaction(self._calls, attempts, self._commit_sessions)
 
+    @overload
     def transactional(
         self, function: AsyncFunction[Arguments, Answer]
-    ) -> Callable[Arguments, Coroutine[Any, Any, Answer]]:
+    ) -> Transactional[AsyncTransaction, Arguments, Coroutine[Any, Any, Answer]]: ...
+    @overload
+    def transactional(
+        self, function: AsyncMethod[Arguments, Answer]
+    ) -> Transactional[AsyncTransaction, Arguments, Coroutine[Any, Any, Answer]]: ...
+    def transactional(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Run a function in a transaction, which is its first argument. After a Conflict, run it again.
 
             @client.transactional
@@ -205,17 +220,24 @@ class AsyncClient(AsyncKV):
 
             await transfer("alice", "bob", 30)
 
+        A method gets the transaction after `self`. A caller that has a transaction passes it, as in
+        `transfer(t, "alice", "bob", 30)`: then the function runs once, as a part of that transaction.
+
         The function may be executed several times, so it should change nothing outside of the transaction. Raises the
-        last Conflict after `transactions.MAX_ATTEMPTS` executions.
+        last Conflict after `transactions.MAX_ATTEMPTS` executions, and SelfConflict if its own writes cause one.
         """
+        parameter = TransactionParameter(function, AsyncTransaction, self._calls)
 
         @wraps(function)
-        async def run(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+        async def run(*args: Any, **kwargs: Any) -> Any:
+            if parameter.is_given(args, kwargs):
+                return await function(*args, **kwargs)
             attempts = Attempts(is_retried=True)
             while True:
                 try:
                     async with self._attempt(attempts) as transaction:
-                        return await function(transaction, *args, **kwargs)
+                        with transaction._outside_writes:
+                            return await function(*parameter.insert(transaction, args), **kwargs)
                 except Conflict as conflict:
                     pause = attempts.pause_after(conflict)
                 await asyncio.sleep(pause)

@@ -18,6 +18,7 @@ from ostraka.client.operations import BoundTxn, Key
 from ostraka.client.results import TxnResult
 from ostraka.client.session import AsyncSession
 from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare, blocking
+from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import Answer, Arguments, AsyncTransaction, Attempts
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
 from ostraka.errors import Conflict
@@ -124,6 +125,7 @@ class Transaction(BasicKV[AsyncTransaction], BlockingContext[AsyncTransaction]):
 
 Function = Callable[Concatenate[Transaction, Arguments], Answer]
 """A function for `Client.transactional`."""
+Method = Callable[Concatenate[Any, Transaction, Arguments], Answer]
 
 
 class Watch(BlockingContext[AsyncWatch[Item]]):
@@ -353,18 +355,26 @@ class Client(KV[AsyncClient]):
         """
         return Transaction(self._wrapped.transaction(), self._thread)
 
-    def transactional(self, function: Function[Arguments, Answer]) -> Callable[Arguments, Answer]:
+    @overload
+    def transactional(self, function: Function[Arguments, Answer]) -> Transactional[Transaction, Arguments, Answer]: ...
+    @overload
+    def transactional(self, function: Method[Arguments, Answer]) -> Transactional[Transaction, Arguments, Answer]: ...
+    def transactional(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Run a function in a transaction, and again after a Conflict: see `AsyncClient.transactional`."""
         if inspect.iscoroutinefunction(function):
             raise TypeError("Client.transactional would not await this function: use an AsyncClient, or omit `async`")
+        parameter = TransactionParameter(function, Transaction, self._wrapped._calls)
 
         @wraps(function)
-        def run(*args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+        def run(*args: Any, **kwargs: Any) -> Any:
+            if parameter.is_given(args, kwargs):
+                return function(*args, **kwargs)
             attempts = Attempts(is_retried=True)
             while True:
+                attempt = self._wrapped._attempt(attempts)
                 try:
-                    with Transaction(self._wrapped._attempt(attempts), self._thread) as transaction:
-                        return function(transaction, *args, **kwargs)
+                    with Transaction(attempt, self._thread) as transaction, attempt._outside_writes:
+                        return function(*parameter.insert(transaction, args), **kwargs)
                 except Conflict as conflict:
                     pause = attempts.pause_after(conflict)
                 time.sleep(pause)

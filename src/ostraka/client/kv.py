@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator, Mapping
 from typing import Any, Final, Self
 
 from ostraka.api import etcd
-from ostraka.client import results
+from ostraka.client import outside_writes, results
 from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
-from ostraka.client.lease import check_ttl, grant_unrenewed
+from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, BoundTxn, Delete, Get, Key, Put, Txn, ValueData, as_bytes
 from ostraka.client.results import DeleteResult, KeyValue, Order, PutResult, RangeResult, SortBy, TxnResult
+from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import FutureRevision
 
 PUT: Final = "/etcdserverpb.KV/Put"
@@ -50,9 +51,16 @@ class AsyncBasicKV:
         raise NotImplementedError
 
     async def _put(self, request: Any, ttl: int | None, timeout: float | None) -> Any:
-        if ttl is not None:
-            request.lease = await grant_unrenewed(self._calls, ttl, timeout)
-        return await self._write(PUT, request, timeout)
+        if ttl is None:
+            reply = await self._write(PUT, request, timeout)
+            outside_writes.record(self._calls, (request.key,), reply.header.revision)
+            return reply
+
+        async def put_with(leases: Mapping[int, int]) -> Any:
+            request.lease = leases[ttl]
+            return await self._put(request, None, timeout)
+
+        return await write_with_ttls(self._calls, {ttl: [request.key]}, put_with, timeout)
 
     async def put(
         self,
@@ -219,7 +227,9 @@ class AsyncKV(AsyncBasicKV):
     ) -> TxnResult:
         """Execute a transaction. `consistency`, `max_staleness`: for transactions that only read."""
         if not txn.only_reads():
-            return results.txn_result(await self._write(TXN, txn.message(), timeout))
+            reply = await self._write(TXN, request := txn.message(), timeout)
+            outside_writes.record(self._calls, _keys_put_by(request, reply), reply.header.revision)
+            return results.txn_result(reply)
         level = Level(consistency, max_staleness)
         return results.txn_result(await self._read(TXN, txn.message(), timeout, level))
 
@@ -227,6 +237,13 @@ class AsyncKV(AsyncBasicKV):
         """Compact the history before `revision`, and return the store's revision. `physical`: wait for the removal."""
         request = etcd.CompactionRequest(revision=revision, physical=physical)
         return int((await self._write(COMPACT, request, timeout)).header.revision)
+
+
+def _keys_put_by(txn: Any, reply: Any) -> Iterator[bytes]:
+    for operation, response in zip(txn.success if reply.succeeded else txn.failure, reply.responses, strict=False):
+        if operation.HasField("request_put"):
+            yield operation.request_put.key
+        yield from _keys_put_by(operation.request_txn, response.response_txn)
 
 
 class AsyncScan:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import contextvars
 import os
 import threading
 import weakref
@@ -123,10 +124,11 @@ class LoopThread:
 class _Job:
     """A coroutine and its result. It takes half as much time as `asyncio.run_coroutine_threadsafe`."""
 
-    __slots__ = ("answer", "coroutine", "done", "error", "task")
+    __slots__ = ("answer", "context", "coroutine", "done", "error", "task")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
         self.coroutine = coroutine
+        self.context = contextvars.copy_context()  # Otherwise it would get that of the thread that wakes the loop.
         self.answer: Any = None
         self.error: BaseException | None = None
         self.task: asyncio.Task[Any] | None = None
@@ -134,7 +136,7 @@ class _Job:
         self.done.acquire()
 
     def begin(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.task = loop.create_task(self.coroutine)
+        self.task = loop.create_task(self.coroutine, context=self.context)
         self.task.add_done_callback(self.ended)
 
     def ended(self, task: asyncio.Task[Any]) -> None:

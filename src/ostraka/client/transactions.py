@@ -19,24 +19,28 @@ from operator import attrgetter
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar
 
 from ostraka.api import etcd
+from ostraka.client import outside_writes
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV
-from ostraka.client.lease import grant_unrenewed
+from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import Order, SortBy
 from ostraka.client.session import AsyncSession
+from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
     Compacted,
     Conflict,
     FutureRevision,
     KeyNotFound,
+    LeaseNotFound,
     NotExecuted,
     NotOwner,
     NotSupported,
     OstrakaError,
     OutcomeUnknown,
     Refused,
+    SelfConflict,
 )
 from ostraka.model.decimal_text import add_to_text
 
@@ -81,6 +85,7 @@ class Attempts:
         self.request: Final = secrets.randbytes(16)
         self.first_revision = 0  # The snapshot of the first attempt that has read; older transactions have priority.
         self.failed = 0  # The number of attempts that ended with a conflict.
+        self.had_own_conflict = False  # A put of the function itself has caused a conflict.
         self.last_commit: Any = None  # The request of the last attempt.
 
     def pause_after(self, conflict: Conflict) -> float:
@@ -88,7 +93,7 @@ class Attempts:
         self.failed += 1
         if self.failed == MAX_ATTEMPTS:
             raise Conflict(
-                f"{conflict}; all {MAX_ATTEMPTS} attempts had a conflict, and nothing was written"
+                f"{conflict}; all {MAX_ATTEMPTS} attempts had a conflict, so the transaction wrote nothing"
             ) from conflict
         if self.failed == 1 or (self.last_commit is not None and self.last_commit.reservation):
             return 0.0  # The next attempt waits for its reservation.
@@ -157,6 +162,7 @@ class _Write(NamedTuple):
     lease: int = 0
     ttl: int | None = None
     amount: int | None = None  # The number that the cluster adds to the key. Then `value` has no meaning.
+    keeps_lease: bool = False  # `lease` is the one that the key has in the snapshot.
 
 
 class AsyncTransaction(AsyncBasicKV):
@@ -183,6 +189,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
         self._values: Final[dict[bytes, bytes | None]] = {}  # The results of `_value` from the snapshot.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
+        self._outside_writes: Final = outside_writes.OutsideWrites(calls)
         self.revision = 0
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
 
@@ -204,11 +211,25 @@ class AsyncTransaction(AsyncBasicKV):
         try:
             await self._end(kind)
         except Conflict:
+            self._refuse_own_conflict()
             keeps_reservation = True  # Others wait for it, so its next attempt must not queue behind them.
             raise
         finally:
             if not keeps_reservation:
                 self._sessions.slots.release(self._attempts)
+
+    def _refuse_own_conflict(self) -> None:
+        """Raise SelfConflict if the function has caused its conflict, so that a retry would only repeat its writes."""
+        if (found := self._outside_writes.conflicting(self._snapshot, self._reads)) is None:
+            return
+        key, is_commit = found
+        if is_commit or self._attempts.had_own_conflict:
+            raise SelfConflict(
+                f"the function read the key {key[:64]!r} in its transaction, and changed it outside of it. The "
+                f"transaction wrote nothing, but the other writes of {self._attempts.failed + 1} execution(s) remain. "
+                "Make all writes with the transaction, and pass it to other transactional functions"
+            ) from None
+        self._attempts.had_own_conflict = True  # A function that only puts a missing key succeeds the next time.
 
     async def _end(self, kind: type[BaseException] | None) -> None:
         if kind is None and self._writes:
@@ -218,8 +239,10 @@ class AsyncTransaction(AsyncBasicKV):
                 empty = etcd.CommitRequest(request=self._attempts.request, reservation=self._reservation)
                 await self._sessions.commit(empty)
 
-    async def add(self, key: Key, amount: int) -> None:
+    async def add(self, key: Key, amount: int, *, ttl: int | None = None) -> None:
         """Add to the whole number that a key has as decimal text. A missing key counts as 0, and a lease stays.
+
+        `ttl`: the key is deleted after these seconds, unless it has a TTL or a lease already. This reads the key.
 
         In the default keyspace, this causes no conflict, unless the transaction also reads the key. This call or the
         commit raises Refused if the value is no such number, or if the sum needs more than 64 bits.
@@ -227,12 +250,18 @@ class AsyncTransaction(AsyncBasicKV):
         self._check_open()
         if type(amount) is not int:
             raise TypeError(f"add() takes a whole number, not {amount!r}")
+        if ttl is not None:
+            check_ttl(ttl)
         name = as_bytes(key)
         last = self._writes.get(name, _Write(None, amount=0))
         if last.amount is None:
             self._writes[name] = last._replace(value=_sum(name, last.value, amount))
         else:
             self._writes[name] = _Write(b"", amount=int(_sum(name, None, last.amount + amount)))
+        if ttl is not None:
+            await self._compute_sums([name], None)
+            if not ((write := self._writes[name]).lease or write.ttl):
+                self._writes[name] = write._replace(ttl=ttl)
 
     async def require(self, held: Ownership) -> None:
         """Commit only if this lock or leadership is still held then. Acquire it before, in the same keyspace.
@@ -293,10 +322,32 @@ class AsyncTransaction(AsyncBasicKV):
         is_hot = any(key in self._sessions.hot_keys for key, _ in self._reads)
         if is_hot and self._attempts.is_retried and not self._attempts.failed:
             await self._reserve_hot_keys(reads)
-        ttls = sorted({write.ttl for write in self._writes.values() if write.ttl})
-        leases = dict(
-            zip(ttls, await asyncio.gather(*(grant_unrenewed(self._calls, ttl) for ttl in ttls)), strict=True)
-        )
+        keys_by_ttl: dict[int, list[bytes]] = {}
+        for key, write in self._writes.items():
+            if write.ttl:
+                keys_by_ttl.setdefault(write.ttl, []).append(key)
+        try:
+            self.revision = await write_with_ttls(self._calls, keys_by_ttl, partial(self._send_commit, reads))
+        except LeaseNotFound:
+            await self._check_kept_leases()
+            raise
+        except NotSupported:
+            if all(write.amount is None for write in self._writes.values()):
+                raise
+            self._is_sharded = True
+            await self._commit()
+        else:
+            outside_writes.record(self._calls, self._writes, self.revision, is_commit=True)
+
+    async def _check_kept_leases(self) -> None:
+        """Raise Conflict if a key that keeps its lease has expired. A sharded keyspace checks leases before reads."""
+        for lease, key in {write.lease: key for key, write in self._writes.items() if write.keeps_lease}.items():
+            found = await self._calls.unary(RANGE, etcd.RangeRequest(key=key, keys_only=True), writes=False)
+            if not found.kvs or found.kvs[0].lease != lease:
+                raise Conflict(f"the key {key[:64]!r} has expired after this transaction had read it") from None
+
+    async def _send_commit(self, reads: list[Any], leases: Mapping[int, int]) -> int:
+        """Returns the revision. `leases`: one for each TTL."""
         self._attempts.last_commit = request = etcd.CommitRequest(
             revision=self._snapshot,
             first_revision=self._attempts.first_revision,
@@ -311,19 +362,16 @@ class AsyncTransaction(AsyncBasicKV):
                     add=amount is not None,
                     amount=amount or 0,
                 )
-                for key, (value, lease, ttl, amount) in self._writes.items()
+                for key, (value, lease, ttl, amount, _) in self._writes.items()
             ],
             reservation=self._reservation,
         )
         try:
-            self.revision = (await self._sessions.commit(request)).header.revision
+            return int((await self._sessions.commit(request)).header.revision)
         except Refused as error:
             if isinstance(error.__cause__, OutcomeUnknown):
                 raise error.__cause__ from None  # This call was refused, but an earlier one may have been executed.
-            if not (isinstance(error, NotSupported) and any(write.add for write in request.writes)):
-                raise
-            self._is_sharded = True
-            await self._commit()
+            raise
 
     async def _read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
         assert path == RANGE, "transactions have no other reads"
@@ -341,7 +389,7 @@ class AsyncTransaction(AsyncBasicKV):
         if request.ignore_value and request.value:
             raise Refused("a put with ignore_value keeps the key's present value: omit the new value, or ignore_value")
         reply = etcd.PutResponse(header=etcd.ResponseHeader(revision=UNCOMMITTED))
-        value, lease = request.value, request.lease
+        value, lease, keeps_lease = request.value, request.lease, False
         if request.prev_kv or request.ignore_value or request.ignore_lease:
             found = (await self._range(etcd.RangeRequest(key=request.key), timeout)).kvs
             if request.prev_kv and found:
@@ -350,8 +398,9 @@ class AsyncTransaction(AsyncBasicKV):
                 raise KeyNotFound(f"the key {request.key!r} does not exist, so its value or lease can't be kept")
             value = found[0].value if request.ignore_value else value
             if request.ignore_lease:
-                lease, ttl = found[0].lease, self._writes.get(request.key, _Write(None)).ttl
-        self._writes[request.key] = _Write(value, lease, ttl)
+                last = self._writes.get(request.key, _Write(None, keeps_lease=bool(found[0].lease)))
+                lease, ttl, keeps_lease = found[0].lease, last.ttl, last.keeps_lease
+        self._writes[request.key] = _Write(value, lease, ttl, keeps_lease=keeps_lease)
         return reply
 
     async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
@@ -392,7 +441,7 @@ class AsyncTransaction(AsyncBasicKV):
                 self._reads[key, b""] = None
                 if (amount := self._writes[key].amount) is not None:  # Another task may have written it meanwhile.
                     value, lease = (found[0].value, found[0].lease) if found else (None, 0)
-                    self._writes[key] = _Write(_sum(key, value, amount), lease)
+                    self._writes[key] = _Write(_sum(key, value, amount), lease, keeps_lease=bool(lease))
 
     async def _read_with_own_writes(self, query: Any, timeout: float | None, is_page: bool) -> Any:
         if query.sort_target and not query.sort_order:
@@ -481,6 +530,7 @@ def _refuse_levels(level: Level) -> None:
 
 AsyncFunction = Callable[Concatenate[AsyncTransaction, Arguments], Coroutine[Any, Any, Answer]]
 """A function for `AsyncClient.transactional`."""
+AsyncMethod = Callable[Concatenate[Any, AsyncTransaction, Arguments], Coroutine[Any, Any, Answer]]
 
 
 def with_own_writes(query: Any, found: Any, own: Mapping[bytes, bytes | None], before: Mapping[bytes, Any]) -> Any:

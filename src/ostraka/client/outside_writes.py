@@ -1,0 +1,61 @@
+"""Writes that a `transactional` function makes outside of its transaction. Each further execution would repeat them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextvars import ContextVar
+from typing import Final, NamedTuple
+
+from ostraka.client.connections.calls import Calls
+from ostraka.client.operations import LAST_KEY
+
+
+class OutsideWrite(NamedTuple):
+    keys: list[bytes]
+    revision: int
+    is_commit: bool  # An interactive transaction has made it.
+
+
+class OutsideWrites:
+    """A context for one execution of a function. It records the writes of this thread or task, and of its new tasks."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls: Final = calls
+        self._is_running = False
+        self._writes: Final[list[OutsideWrite]] = []
+
+    def __enter__(self) -> None:
+        self._is_running = True
+        self._token = _executions.set((*_executions.get(), self))
+
+    def __exit__(self, *exception: object) -> None:
+        self._is_running = False  # A task that the function has started keeps the context.
+        _executions.reset(self._token)
+
+    def add(self, calls: Calls, write: OutsideWrite) -> None:
+        if self._is_running and (calls is self._calls or _keyspace(calls) == _keyspace(self._calls)):
+            self._writes.append(write)
+
+    def conflicting(self, snapshot: int, reads: Iterable[tuple[bytes, bytes]]) -> tuple[bytes, bool] | None:
+        """A key in these ranges that was written after the snapshot, and the `is_commit` of its write."""
+        written = {key: write.is_commit for write in self._writes if write.revision > snapshot for key in write.keys}
+        for start, end in reads:
+            for key in written if end else written.keys() & {start}:
+                if start <= key and (end in (b"", LAST_KEY) or key < end):
+                    return key, written[key]
+        return None
+
+
+_executions: Final[ContextVar[tuple[OutsideWrites, ...]]] = ContextVar("executions", default=())
+
+
+def record(calls: Calls, keys: Iterable[bytes], revision: int, is_commit: bool = False) -> None:
+    """Report a successful write to all `transactional` functions from which it was called."""
+    if executions := _executions.get():
+        write = OutsideWrite(list(keys), revision, is_commit)
+        for execution in executions:
+            execution.add(calls, write)
+
+
+def _keyspace(calls: Calls) -> object:
+    return calls.metadata, {endpoint.name for endpoint in calls.endpoints.each}

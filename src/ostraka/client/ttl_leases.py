@@ -1,0 +1,84 @@
+"""The leases of keys that are put with a TTL. Repeated puts of the same keys share a lease.
+
+Follows:  Kubernetes' API server, which grants a lease for a little longer, and uses it for the puts of that extra time.
+Departs:  different keys share no lease, since a program may revoke or renew the lease of one key.
+Reasons:  docs/decisions/0027-transactions-in-one-group.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
+
+from ostraka.client import lease
+from ostraka.client.connections.calls import Calls
+from ostraka.errors import LeaseNotFound
+
+MAX_EXTRA_PERCENT: Final = 2  # The part of its TTL for which a key may live longer.
+MAX_REMEMBERED_KEYS = 10_000  # For each client. It forgets the keys that it has not put for the longest time.
+MAX_REMEMBERED_LEASES: Final = 32  # For each key. TTLs with a random part need several.
+
+Answer = TypeVar("Answer")
+
+
+class _KeyLeases:
+    """The newest leases of one key, or of the keys that a transaction puts with one TTL."""
+
+    def __init__(self) -> None:
+        self._grants = 0
+        self.leases: Final[deque[tuple[int, float]]] = deque(maxlen=MAX_REMEMBERED_LEASES)  # Ids and earliest ends.
+
+    def _extra(self, ttl: int) -> int:
+        """The seconds for which the key may outlive its TTL. They begin at 0, so a key that is rarely put is exact."""
+        return min(self._grants, int(ttl) * MAX_EXTRA_PERCENT // 100)
+
+    def find(self, ttl: int) -> int:
+        """A lease that ends soon after this TTL, or 0."""
+        end = lease.clock() + ttl
+        return next((number for number, its_end in self.leases if end < its_end <= end + self._extra(ttl)), 0)
+
+    async def grant(self, calls: Calls, ttl: int, timeout: float | None) -> int:
+        sent, seconds = lease.clock(), ttl + self._extra(ttl)
+        number = await lease.grant_unrenewed(calls, seconds, timeout)
+        self._grants += 1
+        self.leases.appendleft((number, sent + seconds))
+        return number
+
+
+_by_client: Final[WeakKeyDictionary[Calls, OrderedDict[int, _KeyLeases]]] = WeakKeyDictionary()
+
+
+def _leases_of(calls: Calls, keys: list[bytes]) -> _KeyLeases:
+    known, name = _by_client.setdefault(calls, OrderedDict()), hash(frozenset(keys))
+    known[name] = found = known.pop(name, None) or _KeyLeases()
+    if len(known) > MAX_REMEMBERED_KEYS:
+        known.popitem(last=False)
+    return found
+
+
+async def write_with_ttls(
+    calls: Calls,
+    keys_by_ttl: Mapping[int, list[bytes]],
+    write: Callable[[Mapping[int, int]], Awaitable[Answer]],
+    timeout: float | None = None,
+) -> Answer:
+    """Call `write` with a lease for each TTL."""
+    known = {ttl: _leases_of(calls, keys) for ttl, keys in keys_by_ttl.items()}
+
+    async def grant(ttls: list[int]) -> dict[int, int]:
+        granted = await asyncio.gather(*(known[ttl].grant(calls, ttl, timeout) for ttl in ttls))
+        return dict(zip(ttls, granted, strict=True))
+
+    reused = {ttl: number for ttl, each in known.items() if (number := each.find(ttl))}
+    new = await grant([ttl for ttl in known if ttl not in reused])
+    try:
+        return await write(new | reused)
+    except LeaseNotFound:
+        if not reused:
+            raise
+    for ttl in reused:  # Somebody may have revoked them.
+        known[ttl].leases.clear()
+    return await write(new | await grant(list(reused)))

@@ -1,4 +1,4 @@
-"""Fixtures and hooks for all tests. Tables that tests record are shown at the end, from any process.
+"""Fixtures and hooks for all tests. With `--tables`, the statistics that tests record are shown at the end.
 
 With OSTRAKA_TEST_CONSENSUS=multipaxos or pbft, all clusters that tests start run that engine, unless the test names
 another.
@@ -23,18 +23,20 @@ import hypothesis
 import pytest
 
 import ostraka
-from ostraka.cli import request
-from ostraka.client import AsyncClient, Client
 from ostraka.consensus.engines import ENGINES
 from ostraka.harness import cluster
 from ostraka.harness.cluster import Cluster
 from tests.preloaded import PreloadedProcess
+from tests.seeds import IS_SOAK
 
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):  # A shell ignores them for what runs in the background,
     if signal.getsignal(number) is signal.SIG_IGN:  # and so would the programs that the tests start.
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
-hypothesis.settings.register_profile("tests", deadline=None)  # A busy machine may delay any example.
+# A busy machine may delay any example. Only `make soak` draws new examples in each run.
+hypothesis.settings.register_profile(
+    "tests", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow], derandomize=not IS_SOAK
+)
 hypothesis.settings.load_profile("tests")
 
 sys.dont_write_bytecode = False  # Otherwise pytest would compile all test modules again in each run.
@@ -46,10 +48,9 @@ CONSENSUS = os.environ.get("OSTRAKA_TEST_CONSENSUS", "raft")
 assert Cluster.__init__.__kwdefaults__ is not None
 Cluster.__init__.__kwdefaults__["consensus"] = CONSENSUS
 
-request.DEFAULT_TIMEOUT = 30.0  # Seconds. On a busy machine, a call can take longer than the timeout for users.
-for client in (AsyncClient, Client):
-    assert client.__init__.__kwdefaults__ is not None
-    client.__init__.__kwdefaults__["timeout"] = request.DEFAULT_TIMEOUT
+IS_CI = os.environ.get("CI", "").lower() in ("true", "1")
+MISSING_PROGRAM = re.compile(r"\b(chromium|nginx|haproxy|h2load|promtool) (is|are) not installed", re.IGNORECASE)
+"""The reason of a skip that must not happen in CI, since `.ci/run` installs these programs."""
 
 
 def size(nodes: int, consensus: str = CONSENSUS) -> int:
@@ -119,8 +120,23 @@ def skip_replacements() -> Iterator[None]:
         raise
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    """In CI, fail a test that skips itself for a missing program."""
+    report = yield
+    if IS_CI and report.skipped and (missing := MISSING_PROGRAM.search(str(report.longrepr))):
+        report.outcome, report.longrepr = "failed", f"{missing[0]}, and CI must run this test: install the program"
+    return report
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tables", action="store_true", help="show the statistics that tests have recorded")
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Show the tables that tests recorded with `record_property("table", text)`."""
+    if not terminalreporter.config.getoption("tables", False):
+        return
     for reports in terminalreporter.stats.values():
         for report in reports:
             for name, text in getattr(report, "user_properties", ()):

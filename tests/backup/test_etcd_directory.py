@@ -44,7 +44,7 @@ def test_members_start_with_the_directories_of_etcdutl(members, backup_file, tmp
             tool("etcdutl", "snapshot", "restore", str(backup_file), *flags)
         for revision in (3, 4):  # The second start finds a directory of Ostraka.
             ours.start()
-            with Client(ours.endpoints, timeout=30) as client:
+            with Client(ours.endpoints) as client:
                 assert client.get("a").value == b"value"
                 assert client.put("b", "").revision == revision
                 listed = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest()).members
@@ -106,7 +106,7 @@ def test_the_database_of_an_etcd_is_converted_only_if_it_has_all_writes_of_the_l
     with cluster(tmp_path / "old", command=ETCD, flags=("--backend-batch-interval", "1h")) as old:
         old.start()
         node = old.nodes[0]
-        with Client(old.endpoints, timeout=30) as client:
+        with Client(old.endpoints) as client:
             client.put("acknowledged", "1")
         assert "belongs to a running etcd" in convert(node.data)[1]
         node.kill()

@@ -19,6 +19,7 @@ from ostraka.harness.cluster import MemberProcess, choose_addresses
 from tests.backup.test_migration import TOOLS
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
+from tests.timeouts import WHILE_STARTING
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")]
 
@@ -69,7 +70,7 @@ class Operator:
         node = self.nodes[machine]
         until(lambda: node.pid is None or node.healthy(), f"{machine} serves")
         assert node.pid, node.log_tail()
-        return Client([node.endpoint], timeout=30, **options)
+        return Client([node.endpoint], timeout=WHILE_STARTING, **options)
 
     def stop(self) -> None:
         for node in self.nodes.values():

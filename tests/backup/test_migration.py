@@ -30,6 +30,7 @@ from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.process.recorder import until
+from tests.timeouts import DURING_FAULTS, FOR_BULK_WORK
 
 pytestmark = pytest.mark.process
 restores = pytest.mark.skipif(CONSENSUS == "pbft", reason="a backup has no signatures, so PBFT refuses it")
@@ -122,7 +123,7 @@ def readable_state(client: Client) -> list[Any]:
 
 def state_of(made: Cluster) -> list[Any]:
     made.start()
-    with Client(made.endpoints, timeout=30) as client:
+    with Client(made.endpoints) as client:
         return readable_state(client)
 
 
@@ -133,7 +134,7 @@ def test_a_history_moves_from_etcd_to_ostraka_and_back(tmp_path):
     with ExitStack() as stack:
         old = stack.enter_context(cluster(tmp_path / "old", command=ETCD))
         old.start()
-        with Client(old.endpoints, timeout=30) as client:
+        with Client(old.endpoints) as client:
             change_randomly(client, random.Random(7))
             before = readable_state(client)
         assert len(before) > 80, "the history is too short for this test"
@@ -163,7 +164,7 @@ def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
     file = str(tmp_path / "etcd.db")
     with cluster(tmp_path / "old", command=ETCD) as old, cluster(tmp_path / "ours", 3) as ours:
         old.start()
-        with Client(old.endpoints, timeout=30) as client:
+        with Client(old.endpoints) as client:
             client.put("gone", "1")
             client.delete("gone")
             seen = client.put("kept", "1").revision
@@ -175,13 +176,13 @@ def test_an_etcd_with_users_becomes_a_cluster_of_three_members(tmp_path):
         for node in ours.nodes:
             assert main(["snapshot", "restore", file, *restore_flags(ours, node)]) == 0
         ours.start()
-        with Client(ours.endpoints, timeout=30) as client, pytest.raises(Refused, match="user name is empty"):
+        with Client(ours.endpoints) as client, pytest.raises(Refused, match="user name is empty"):
             client.get("kept")
-        with Client(ours.endpoints, timeout=30, user="alice", password="wonderland") as client:
+        with Client(ours.endpoints, user="alice", password="wonderland") as client:
             assert client.get("key/1") is None
             with pytest.raises(PermissionDenied):
                 client.get("kept")
-        with Client(ours.endpoints, timeout=30, user="root", password="secret") as client:
+        with Client(ours.endpoints, user="root", password="secret") as client:
             with pytest.raises(EventsLost), client.watch("kept", start_revision=seen) as watch:
                 next(watch)
             with pytest.raises(Compacted):
@@ -211,7 +212,7 @@ def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_f
         with cluster(tmp_path / name) as ours:
             assert main(["snapshot", "restore", str(backup_file), *restore_flags(ours, ours.nodes[0])]) == 0
             ours.start()
-            with Client(ours.endpoints, timeout=30) as client:
+            with Client(ours.endpoints) as client:
                 begin = client.range("a").revision
                 assert begin > seen
                 with client.watch("a") as watch:
@@ -236,12 +237,12 @@ def test_a_member_of_an_earlier_restore_stops_no_member_of_a_later_one(tmp_path,
                 ours.launch(node)
             ours.await_ready(nodes=nodes)
             if forgotten in nodes:
-                with Client([forgotten.endpoint], timeout=30) as client:
+                with Client([forgotten.endpoint]) as client:
                     client.put("a", "earlier")  # Now it has applied all registrations.
                 ours.stop()
         ours.launch(forgotten)
         until(lambda: all("comes with disk" in node.log_tail() for node in others), "both are refused", ours)
-        with Client([node.endpoint for node in others], timeout=10) as client:
+        with Client([node.endpoint for node in others], timeout=DURING_FAULTS) as client:
             assert client.put("b", "later") and client.get("a").value == b"value"
 
 
@@ -250,7 +251,7 @@ def test_etcd_continues_at_a_revision_that_was_raised_without_a_change(tmp_path,
     with cluster(tmp_path / "new", command=ETCD) as new:
         tool("etcdutl", "snapshot", "restore", str(tmp_path / "raised"), *restore_flags(new, new.nodes[0]))
         new.start()
-        with Client(new.endpoints, timeout=30) as client:
+        with Client(new.endpoints, timeout=DURING_FAULTS) as client:
             assert client.put("b", "").revision == 1003
             tool("etcdctl", "--endpoints", new.endpoints[0], "compaction", "1003", "--physical")
             assert [pair.key for pair in client.range(prefix="").kvs] == [b"a", b"b"]
@@ -266,7 +267,7 @@ def test_etcd_compacts_a_backup_whose_last_leaf_does_not_fit_into_its_branch(tmp
         new.start()
         tool("etcdctl", "--endpoints", new.endpoints[0], "compaction", "372", "--physical")
         tool("etcdctl", "--endpoints", new.endpoints[0], "defrag")
-        with Client(new.endpoints, timeout=30) as client:
+        with Client(new.endpoints, timeout=DURING_FAULTS) as client:
             assert len(client.range(prefix="").kvs) == 370
 
 
@@ -275,7 +276,7 @@ def test_two_clients_save_to_one_file_at_the_same_time(tmp_path):
     file.parent.mkdir()
 
     async def save(endpoints: list[str]) -> None:
-        async with AsyncClient(endpoints, timeout=30) as client:
+        async with AsyncClient(endpoints, timeout=FOR_BULK_WORK) as client:
             await client.save_backup(file)
             open_backup(file)
 
@@ -298,7 +299,7 @@ def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
             names.append("n1@orders")
         file = tmp_path / "saved.db"
         save = ["snapshot", "save", "--endpoints", ours.endpoints[0]]
-        with Client(ours.endpoints, timeout=30) as client:
+        with Client(ours.endpoints, timeout=FOR_BULK_WORK) as client:
             revision = client.put("key", "1").revision
         assert main([*save, str(file)]) == 0
         assert main([*save, str(tmp_path / "missing" / "file")]) == 1

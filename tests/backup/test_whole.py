@@ -27,6 +27,7 @@ from ostraka.errors import Compacted, ConfigurationError, PermissionDenied, Refu
 from ostraka.harness.cluster import choose_addresses
 from tests.backup.test_migration import TOOLS
 from tests.process.recorder import until
+from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.process
 ROOT = "--user root:secret"
@@ -61,10 +62,10 @@ class Embedded:
             yield self
 
     def run(self, line):
-        return main([*line.split(), "--endpoints", ",".join(self.endpoints), "--timeout", "60"])
+        return main([*line.split(), "--endpoints", ",".join(self.endpoints), f"--timeout={WHILE_STARTING}"])
 
     def client(self, user="root", keyspace=""):
-        return Client(self.endpoints, timeout=60, user=user, password="secret", keyspace=keyspace)
+        return Client(self.endpoints, timeout=WHILE_STARTING, user=user, password="secret", keyspace=keyspace)
 
     def content(self):
         with self.client() as root, self.client("ada", "orders") as ada:

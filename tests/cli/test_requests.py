@@ -17,6 +17,7 @@ from ostraka.cli.commands.data.ls import group_by_path
 from ostraka.cli.commands.data.txn import parse_txn
 from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import SERVE, Cluster
+from tests.timeouts import WHILE_STARTING
 
 from .conftest import FLAGS, Run
 
@@ -160,7 +161,10 @@ def test_commands_fail_without_a_server(unreachable: str, capsys: pytest.Capture
 def test_a_command_waits_for_a_server_that_is_starting(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with Cluster(tmp_path, 1, command=SERVE, flags=FLAGS) as cluster:
         cluster.launch(cluster.nodes[0])
-        assert main(["put", "--endpoints", cluster.nodes[0].endpoint, "--timeout", "60", "hello", "world"]) == 0
+        assert (
+            main(["put", "--endpoints", cluster.nodes[0].endpoint, f"--timeout={WHILE_STARTING}", "hello", "world"])
+            == 0
+        )
         assert capsys.readouterr().out == "OK\n"
 
 

@@ -16,6 +16,7 @@ import pytest
 import ostraka.client
 from ostraka.client import Client, blocking, kv, lease, locks, threads, transactions, watch
 from ostraka.errors import NotExecuted
+from tests.timeouts import NEVER_REACHED
 
 PAIRS = [
     (found, getattr(blocking, name.removeprefix("Async")))
@@ -91,7 +92,7 @@ def test_closing_a_client_in_one_thread_blocks_no_other_thread() -> None:
 def test_an_interrupted_call_is_cancelled() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
-        Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=60) as client,
+        Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=NEVER_REACHED) as client,
     ):
         caller = threading.get_ident()
 

@@ -68,7 +68,7 @@ def keyspace(request, endpoint, monkeypatch):
 
 @pytest.fixture
 def client(endpoint, keyspace):
-    with Client(endpoint, keyspace=keyspace, timeout=30) as connected:
+    with Client(endpoint, keyspace=keyspace) as connected:
         connected.delete(prefix="")
         yield connected
 
@@ -113,7 +113,7 @@ async def test_one_of_concurrent_inserts_gets_a_unique_value(client, endpoint, k
         results = await asyncio.gather(*inserts, return_exceptions=True)
         assert sorted(type(each).__name__ for each in results) == ["AlreadyExists"] * 4 + ["NoneType"]
 
-    async with AsyncClient(endpoint, keyspace=keyspace, timeout=30) as other:
+    async with AsyncClient(endpoint, keyspace=keyspace) as other:
         orders = orders_of(other, unique("email"))
         await race(orders, range(5))
         async with other.transaction() as t:

@@ -12,13 +12,14 @@ from ostraka.client import AsyncClient, Client, transactions
 from ostraka.client.connections.calls import Calls
 from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
 from tests.conftest import CONSENSUS
+from tests.timeouts import FOR_BULK_WORK
 
 pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
 
 
 @pytest.fixture
 def client(endpoint):
-    with Client(endpoint, timeout=30) as connected:
+    with Client(endpoint) as connected:
         with connected.transaction() as t:  # The first commit may wait for the version of a new cluster.
             t.put("first")
         connected.delete("first")
@@ -89,7 +90,7 @@ def test_a_backward_scan_conflicts_only_with_changes_in_its_pages(client):
 
 async def test_transactions_on_one_key_wait_for_each_other(endpoint):
     runs = Counter()
-    async with AsyncClient(endpoint, timeout=30) as client:
+    async with AsyncClient(endpoint) as client:
         await client.put("seats", "15")
 
         @client.transactional
@@ -127,7 +128,7 @@ def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
     if is_sharded:
         client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="hot", sharded=True), timeout=30)
     monkeypatch.setattr(Calls, "unary", record)
-    with Client(endpoint, timeout=30, keyspace="hot" if is_sharded else "") as own:
+    with Client(endpoint, keyspace="hot" if is_sharded else "") as own:
         own.put("k", "")
         assert calls_with(b"a") == "Range Commit Reserve Commit"
         assert calls_with(b"b") == "Range Reserve Commit"
@@ -140,7 +141,7 @@ def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
 
 
 async def test_more_transactions_than_a_member_has_reservations_all_commit(endpoint):
-    async with AsyncClient(endpoint, timeout=30) as client:
+    async with AsyncClient(endpoint, timeout=FOR_BULK_WORK) as client:
         await client.put("n", "0")
 
         @client.transactional
@@ -154,7 +155,7 @@ async def test_more_transactions_than_a_member_has_reservations_all_commit(endpo
 def test_a_function_with_the_last_slot_can_wait_for_another_transaction(endpoint, monkeypatch):
     monkeypatch.setattr(transactions, "MAX_RESERVING", 1)
     monkeypatch.setattr(transactions, "SLOT_TIMEOUT", 0.05)
-    with Client(endpoint, timeout=30) as client:
+    with Client(endpoint) as client:
 
         @client.transactional
         def write(t, key):

@@ -19,6 +19,7 @@ from ostraka.client.connections.endpoints import parse_endpoint
 from ostraka.errors import FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Overloaded, Unavailable
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
+from tests.timeouts import NEVER_REACHED
 from tests.virtual_time import VirtualLoop
 
 from .scripted import Server, after, fails, found, header, put_done
@@ -50,7 +51,7 @@ async def until(condition) -> None:
 
 async def test_a_call_without_a_server_fails_at_once_and_names_all_endpoints() -> None:
     first, second = unused(), unused()
-    async with AsyncClient([first, second], timeout=30) as client:
+    async with AsyncClient([first, second], timeout=NEVER_REACHED) as client:
         for call in (client.put("k"), client.get("k")):
             with pytest.raises(Unavailable) as raised:
                 await call
@@ -225,7 +226,7 @@ async def test_cancelling_a_call_during_the_connection_does_not_affect_other_cal
 async def test_pings_detect_a_dead_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(channel, "PING_AFTER", 0.05)
     monkeypatch.setattr(channel, "PING_TIMEOUT", 0.05)
-    async with Server() as server, AsyncClient([server.endpoint], timeout=30) as client:
+    async with Server() as server, AsyncClient([server.endpoint], timeout=NEVER_REACHED) as client:
         slow = asyncio.create_task(client.put("k"))
         await until(lambda: server.calls)
         await asyncio.sleep(0.3)
@@ -391,7 +392,7 @@ with Client([sys.argv[1]]) as client, Client([sys.argv[1]]) as other:
     assert client.range(prefix="gevent/", count_only=True).count == 50
     before = ticks
     silent = socket.create_server(("127.0.0.1", 0))
-    with Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=60) as nobody:
+    with Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=60) as nobody:  # It is never reached.
         waiting = gevent.spawn(nobody.put, "k")
         while ticks < before + 20 and not waiting.ready():
             gevent.sleep(0.001)

@@ -26,6 +26,7 @@ from ostraka.client import (
     Version,
 )
 from ostraka.errors import Refused
+from tests.timeouts import FOR_BULK_WORK
 
 pytestmark = pytest.mark.process
 
@@ -132,7 +133,7 @@ async def test_refused_requests_raise_specific_errors(endpoint: str) -> None:
 
 
 async def test_a_thousand_calls_and_large_values_share_one_connection(endpoint: str) -> None:
-    async with AsyncClient([endpoint], timeout=30) as client:
+    async with AsyncClient([endpoint], timeout=FOR_BULK_WORK) as client:
         big = bytes(range(256)) * 4096
         done = await asyncio.gather(
             *(client.put(f"k/{number}", str(number)) for number in range(1000)),

@@ -17,6 +17,7 @@ from ostraka.client import AsyncClient, Client, Get
 from ostraka.errors import NotExecuted, OutcomeUnknown, Outdated, Refused
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
+from tests.timeouts import WHILE_STARTING
 
 from .conftest import FAST
 
@@ -67,7 +68,7 @@ def test_any_grpc_client_can_name_a_level(three: Cluster) -> None:
 async def test_levels_on_the_last_member(three: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     """The test stops two members, so it is the last one with this cluster."""
     *others, last = three.nodes
-    async with AsyncClient([last.endpoint], timeout=30) as client:
+    async with AsyncClient([last.endpoint], timeout=WHILE_STARTING) as client:
         async with client.session() as session:
             await session.put("k", "v")
             assert await session.get("k") is not None

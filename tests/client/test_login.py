@@ -17,6 +17,7 @@ from ostraka.harness.cluster import Cluster
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
 from tests.conftest import CONSENSUS
+from tests.timeouts import DURING_FAULTS, FOR_HASHING
 
 from .conftest import ALONE, COMMANDS, ETCD
 from .scripted import Server, after, fails, put_done
@@ -169,7 +170,7 @@ def guarded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     directory = tmp_path_factory.mktemp("guarded")
     with Cluster(directory, 1, consensus=engine, command=COMMANDS[request.param], flags=ALONE) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=20) as client:
+        with Client(cluster.endpoints, timeout=FOR_HASHING) as client:
             for name in ("root", "ada"):
                 client.call(f"{AUTH}UserAdd", etcd.AuthUserAddRequest(name=name, password=PASSWORD))
                 client.call(f"{AUTH}RoleAdd", etcd.AuthRoleAddRequest(name=name))
@@ -205,8 +206,8 @@ async def test_a_watch_ends_when_its_user_loses_the_permission(guarded: Cluster)
     if guarded.command == ETCD:
         pytest.skip("etcd checks the permission only once")
     async with (
-        AsyncClient(guarded.endpoints, user="root", password=PASSWORD, timeout=20) as root,
-        AsyncClient(guarded.endpoints, user="ada", password=PASSWORD, timeout=20) as client,
+        AsyncClient(guarded.endpoints, user="root", password=PASSWORD, timeout=DURING_FAULTS) as root,
+        AsyncClient(guarded.endpoints, user="ada", password=PASSWORD, timeout=DURING_FAULTS) as client,
         client.watch("a-watched") as watch,
     ):
         await root.call(f"{AUTH}UserChangePassword", etcd.AuthUserChangePasswordRequest(name="ada", password=PASSWORD))
@@ -222,7 +223,7 @@ async def test_a_watch_ends_when_its_user_loses_the_permission(guarded: Cluster)
 async def test_everything_continues_after_the_server_has_forgotten_the_token(guarded: Cluster) -> None:
     """Watch, lease, lock and leadership. The restart also ends all connections."""
     node = guarded.nodes[0]
-    async with AsyncClient(guarded.endpoints, user="ada", password=PASSWORD, timeout=20) as client:
+    async with AsyncClient(guarded.endpoints, user="ada", password=PASSWORD, timeout=DURING_FAULTS) as client:
         lease, lock = client.lease(60), client.lock("a-lock", ttl=60)
         leadership = client.election("a-election", ttl=60).campaign("me")
         async with lease, lock, leadership, client.watch("a-watched") as watch:

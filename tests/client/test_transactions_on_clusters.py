@@ -18,6 +18,7 @@ from ostraka.errors import Unavailable
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.harness.proxies import Proxied
 from tests.conftest import CONSENSUS
+from tests.timeouts import DURING_FAULTS
 
 from .conftest import FAST
 from .proxy import Proxy
@@ -62,7 +63,7 @@ async def earn(client: AsyncClient, account: str, times: int) -> None:
 
 async def balances(cluster: Cluster, keyspace: str) -> dict[str, int]:
     """The money on each account."""
-    async with AsyncClient(cluster.endpoints, keyspace=keyspace, timeout=30) as client:
+    async with AsyncClient(cluster.endpoints, keyspace=keyspace, timeout=DURING_FAULTS) as client:
         return {pair.key.decode(): int(pair.value) for pair in (await client.get_prefix("")).kvs}
 
 
@@ -71,7 +72,7 @@ async def test_lost_replies_cause_no_lost_or_doubled_transfer(three: Cluster, ke
     async with AsyncExitStack() as stack:
         proxies = [await stack.enter_async_context(Proxy(endpoint, dice, 15)) for endpoint in three.endpoints]
         endpoints = [proxy.endpoint for proxy in proxies]
-        client = await stack.enter_async_context(AsyncClient(endpoints, keyspace=keyspace, timeout=60))
+        client = await stack.enter_async_context(AsyncClient(endpoints, keyspace=keyspace, timeout=DURING_FAULTS))
         while sum(proxy.lost_answers for proxy in proxies) < MIN_LOST_ANSWERS:
             await asyncio.gather(*(earn(client, f"worker/{number}", 5) for number in range(WORKERS)))
             total += 5
@@ -102,7 +103,7 @@ async def test_a_failed_member_causes_no_lost_or_doubled_transfer(
 ) -> None:
     """The member leads one of the groups, and coordinates a third of the transactions."""
     accounts = [f"{fail.__name__}/{number}" for number in range(WORKERS)]
-    async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=60) as client:
+    async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=DURING_FAULTS) as client:
         earning = [asyncio.create_task(earn(client, account, 20)) for account in accounts]
         await earn(client, f"{fail.__name__}/first", 1)
         await asyncio.to_thread(fail, three, three.nodes[0])
@@ -115,7 +116,7 @@ async def test_a_failed_member_causes_no_lost_or_doubled_transfer(
 async def test_a_transaction_succeeds_although_others_always_change_what_it_reads(
     three: Cluster, keyspace: str
 ) -> None:
-    async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=60) as client:
+    async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=DURING_FAULTS) as client:
 
         async def write(key: str) -> None:
             while True:

@@ -18,6 +18,7 @@ from ostraka.errors import EventsLost, NotExecuted, PermissionDenied, Refused, U
 from ostraka.transport.http2 import Status
 from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.keys import make_keys
+from tests.timeouts import FOR_BULK_WORK
 
 from .proxy import Proxy
 from .scripted import Server, header, put_done
@@ -150,7 +151,7 @@ def watch_put(number: int) -> Any:
 
 @needs_server
 async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint: str) -> None:
-    async with AsyncClient([endpoint], timeout=30) as client:
+    async with AsyncClient([endpoint], timeout=FOR_BULK_WORK) as client:
         async with client.watch(prefix="w/") as slow, client.watch(prefix="w/") as quick:
             value = bytes(64 << 10)
 

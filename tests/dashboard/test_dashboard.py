@@ -33,6 +33,7 @@ from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
+from tests.timeouts import WHILE_STARTING
 
 HOSTILE = "<img src=x onerror=document.title='run'>"
 
@@ -43,7 +44,7 @@ pytestmark = pytest.mark.process
 def base(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a dashboard whose cluster has some data."""
     cluster = Cluster(tmp_path_factory.mktemp("dashboard"), 1, command=COMMAND, flags=FAST)
-    with cluster, Client(cluster.endpoints, timeout=30) as client:
+    with cluster, Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
         cluster.start()
         for number in range(3):
             client.put("/app/limits", json.dumps({"rate": number, "burst": 12345678901234567890}))
@@ -57,7 +58,7 @@ def base(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 def add_other_data(client: Client, endpoints: list[str]) -> None:
     client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True, splits=[b"m"]))
-    with Client(endpoints, timeout=30, keyspace="orders") as orders:
+    with Client(endpoints, timeout=WHILE_STARTING, keyspace="orders") as orders:
         orders.put("shoes/red", HOSTILE)
     client.call("/ostraka.v1.Buckets/Create", etcd.BucketCreateRequest(name="carts", type="set"))
     client.bucket("carts").set("ada").add(HOSTILE)
@@ -266,7 +267,7 @@ def test_a_key_is_changed_and_deleted_in_a_browser(base: str, browser: Browser) 
     browser.evaluate("document.querySelector('textarea').value = 'grüße'")
     click = "[...document.querySelectorAll('button')].find(each => each.textContent === '{}').click()"
     browser.evaluate(click.format("Save"))
-    with Client([base.split("/")[2]], timeout=30) as client:
+    with Client([base.split("/")[2]]) as client:
         until(lambda: client.get("key") is None and client.get("new") is not None, "the key exists")
         assert client.get("new").value == "grüße".encode()
         browser.open(f"{base}#/key/new", ["grüße"])
@@ -276,7 +277,7 @@ def test_a_key_is_changed_and_deleted_in_a_browser(base: str, browser: Browser) 
 
 
 def test_a_changed_key_keeps_its_lease(base: str, browser: Browser) -> None:
-    with Client([base.split("/")[2]], timeout=30) as client, client.lease(60) as lease:
+    with Client([base.split("/")[2]]) as client, client.lease(60) as lease:
         client.put("leased", "old", lease=lease.id)
         browser.open(f"{base}#/key/leased", ["with the lease"])
         browser.evaluate("document.querySelector('textarea').value = 'new'")

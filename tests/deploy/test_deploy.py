@@ -27,6 +27,7 @@ from ostraka.client import Client
 from tests.certificates import Authority
 from tests.deploy.shipped import image_command, image_variables
 from tests.process.recorder import until
+from tests.timeouts import WHILE_STARTING
 
 ROOT = Path(__file__).parent.parent.parent
 CHART = ROOT / "deploy" / "helm" / "ostraka"
@@ -180,10 +181,10 @@ def ready(endpoint: str) -> bool:
 
 @pytest.mark.parametrize("containers", [composed, pods], ids=["compose", "helm"])
 def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
-    with running(containers(), tmp_path) as endpoints, Client(endpoints, timeout=60) as client:
+    with running(containers(), tmp_path) as endpoints, Client(endpoints, timeout=WHILE_STARTING) as client:
         client.put("key", "value")
         for endpoint in endpoints:
-            with Client([endpoint], timeout=60) as one:
+            with Client([endpoint], timeout=WHILE_STARTING) as one:
                 assert one.get("key").value == b"value"
         assert len(client.members()) == 3
 
@@ -199,11 +200,11 @@ def test_a_procedure_of_the_manual_works(title: str, count: int, scheme: str, tm
         for each in containers:
             machines.start(each)
         machines.await_ready(*containers)
-        with Client([machines.endpoint(containers[0])], timeout=60) as client:
+        with Client([machines.endpoint(containers[0])], timeout=WHILE_STARTING) as client:
             client.put("key", "value")
         assert procedure(title)
         for each in follow(title, machines, containers):
-            with Client([machines.endpoint(each)], timeout=60) as client:
+            with Client([machines.endpoint(each)], timeout=WHILE_STARTING) as client:
                 assert client.get("key").value == b"value"
                 until(
                     lambda client=client: (
@@ -223,7 +224,7 @@ def test_data_nodes_join_by_one_number(tmp_path: Path) -> None:
         machines.start(node)
         machines.start(member)
         machines.await_ready(member, node)
-        with Client([machines.endpoint(node)], timeout=60) as client:
+        with Client([machines.endpoint(node)], timeout=WHILE_STARTING) as client:
             assert [each.name for each in client.members()] == ["db-0"]
 
 

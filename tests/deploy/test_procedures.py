@@ -26,6 +26,7 @@ from tests.deploy.shipped import ROOT, documented_commands, image_command, image
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 from tests.process.test_tls import ETCDCTL
+from tests.timeouts import WHILE_STARTING
 
 BIN = Path(sys.executable).parent
 ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
@@ -122,7 +123,7 @@ def test_the_members_of_a_running_cluster_switch_to_tls(tmp_path: Path) -> None:
             node.kill()
             cluster.launch(node, flags)
             cluster.await_ready()
-            with Client([node.endpoint], timeout=60) as client:
+            with Client([node.endpoint], timeout=WHILE_STARTING) as client:
                 client.put(node.name, "value")
 
         for node in cluster.nodes:

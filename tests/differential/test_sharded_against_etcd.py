@@ -14,6 +14,7 @@ import pytest
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.client import Client
 from tests.client.conftest import create_keyspace
+from tests.timeouts import WHILE_STARTING
 
 from . import test_recipes_against_etcd as scripts
 from .streams import FUTURE_REVISIONS, REVOKE, Ask, rendered
@@ -110,7 +111,7 @@ def test_leases_elections_and_locks_have_the_same_transcript_as_with_etcd(sides)
 
 def revisions_with_changes(endpoint):
     found = {1}
-    with Client(endpoint, timeout=60, keyspace="sharded") as client:
+    with Client(endpoint, timeout=WHILE_STARTING, keyspace="sharded") as client:
         last = client.put("last", "").revision
         for event in client.watch(prefix="", start_revision=1):
             found.add(event.revision)

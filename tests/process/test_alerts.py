@@ -33,6 +33,7 @@ from tests.conftest import CONSENSUS, size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, until
 from tests.process.slow_server import SLOW_FILE
+from tests.timeouts import DURING_FAULTS
 
 SLOW_SERVER = (sys.executable, "-P", str(Path(__file__).with_name("slow_server.py")), "serve")
 FAILED = "Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"
@@ -204,7 +205,7 @@ def start(directory: Path, *flags: str, command: tuple[str, ...] = COMMAND) -> C
 
 @pytest.mark.timeout(300)  # promtool needs much CPU time.
 def test_alerts_fire_only_when_leaders_change_or_members_are_lost(tmp_path: Path) -> None:
-    with start(tmp_path) as cluster, Client(cluster.endpoints, timeout=30) as client:
+    with start(tmp_path) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         cluster.start()
 
         def fires(act: Callable[[], object], *alerts: str, ignored: Set[str] = SLOW) -> bool:
@@ -247,7 +248,7 @@ def test_alerts_fire_only_when_leaders_change_or_members_are_lost(tmp_path: Path
 
 async def put_many(node: MemberProcess, count: int) -> list[object]:
     """Put many values at once. Returns the results and errors."""
-    async with AsyncClient([node.endpoint], timeout=20) as client:
+    async with AsyncClient([node.endpoint], timeout=DURING_FAULTS) as client:
         return await asyncio.gather(*[client.put("key", b"value") for _ in range(count)], return_exceptions=True)
 
 
@@ -259,7 +260,7 @@ def test_alerts_fire_only_for_slow_disks_and_networks_and_a_full_quota(
     flags = ("--metrics=extensive", "--quota-backend-bytes=1000000", "--election-timeout=3000")
     with start(tmp_path, *flags, command=SLOW_SERVER) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=10) as client:
+        with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             before = read(cluster)
             slow.touch()
             for _ in range(2):
@@ -289,7 +290,7 @@ def test_an_alert_fires_for_a_fragmented_database(tmp_path: Path) -> None:
     """Most keys are deleted, and the history is compacted. Until a defragmentation, the files still contain them."""
     name = "etcdDatabaseHighFragmentationRatio"
     cluster = Cluster(tmp_path / "cluster", 1, command=UNCOMPACTED, flags=FAST)
-    with cluster, Client(cluster.endpoints, timeout=30) as client:
+    with cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         cluster.start()
         before = read(cluster)
 

@@ -18,6 +18,7 @@ from ostraka.harness.proxies import Proxied
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from tests.conftest import CONSENSUS
+from tests.timeouts import FOR_BULK_WORK
 
 from .conftest import FAST
 from .recorder import until
@@ -115,7 +116,7 @@ def test_values_that_no_request_can_hold_are_restored(tmp_path: Path) -> None:
             return main(["bucket", *words.split(), "--endpoints", endpoint])
 
         assert run("create large --type map") == 0
-        with Client([endpoint], timeout=30) as client:
+        with Client([endpoint], timeout=FOR_BULK_WORK) as client:
             large = client.bucket("large").map("key")
             for number in range(5):
                 large.map("inner").set("set").insert(*(b"%d" % number + bytes([each]) * 10_000 for each in range(100)))

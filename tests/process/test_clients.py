@@ -97,7 +97,7 @@ def test_aetcd_puts_and_gets(three: Cluster) -> None:
     import aetcd
 
     async def talk() -> None:
-        async with aetcd.Client(port=three.nodes[0].address.client, timeout=20) as client:
+        async with aetcd.Client(port=three.nodes[0].address.client) as client:
             await client.put(b"aetcd/a", b"one")
             await client.put(b"aetcd/b", b"two")
             assert (await client.get(b"aetcd/a")).value == b"one"
@@ -112,7 +112,7 @@ assert etcd.PutRequest(key=b"k").SerializeToString() == rpc.PutRequest(key=b"k")
 assert etcd.PutRequest is not rpc.PutRequest and etcd.PutRequest.DESCRIPTOR.file.pool is not default.Default()
 
 async def talk(host, port):
-    async with AsyncClient([f"{host}:{port}"]) as ours, aetcd.Client(host=host, port=int(port), timeout=20) as theirs:
+    async with AsyncClient([f"{host}:{port}"]) as ours, aetcd.Client(host=host, port=int(port)) as theirs:
         with Client([f"{host}:{port}"]) as threads, grpc.insecure_channel(f"{host}:{port}") as channel:
             for number in range(20):
                 await asyncio.gather(ours.put(f"one/{number}", "1"), theirs.put(b"two/%d" % number, b"2"))

@@ -13,6 +13,7 @@ import pytest
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster, free_ports
 from tests.process.recorder import until
+from tests.timeouts import WHILE_STARTING
 
 
 def children(pid):
@@ -42,7 +43,7 @@ def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
             return children(node.pid)[0]
 
         def is_forwarded():
-            with Client(node.endpoint, timeout=60) as client:
+            with Client(node.endpoint, timeout=WHILE_STARTING) as client:
                 client.put("k", "v")
                 assert client.status().leads
             assert "\netcd_server_is_leader 1" in node.fetch("/metrics")[1]

@@ -21,6 +21,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.tools import trace
 from ostraka.testing.cluster import ClusterUnderTest
 from tests.process.recorder import until
+from tests.timeouts import DURING_FAULTS
 
 REAL, EMBEDDED, SIMULATED = re.findall(
     r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/testing.md").read_text(), re.DOTALL
@@ -74,7 +75,7 @@ def test_a_recording_has_messages_logs_calls_and_faults(
     with cluster.record(tmp_path / "earlier.jsonl"):
         pass  # The next recording must begin with the roles again.
     with pytest.raises(ZeroDivisionError), cluster.record(tmp_path / "run.jsonl"):
-        client = cluster.client(timeout=10.0)
+        client = cluster.client(timeout=DURING_FAULTS)
         client.put("k", "v")
         assert client.get("k").value == b"v"
         cluster.partition([follower])
@@ -122,7 +123,7 @@ def test_a_recording_that_can_not_be_written_does_not_begin(tmp_path: Path) -> N
 
 
 def test_a_cluster_survives_partitions_and_pauses(ostraka_shared_cluster: ClusterUnderTest) -> None:
-    cluster, client = ostraka_shared_cluster, ostraka_shared_cluster.client(timeout=10.0)
+    cluster, client = ostraka_shared_cluster, ostraka_shared_cluster.client(timeout=DURING_FAULTS)
     alone = cluster.leader()
     cluster.partition([alone])
     with cluster.client(alone, timeout=0.5) as cut_off, pytest.raises(OstrakaError):
@@ -164,7 +165,7 @@ def test_a_program_has_the_faults_of_a_cluster(ostraka_program, tmp_path, monkey
     cluster, events = ostraka_program("-m", "mine", nodes=2), []
     with cluster.record(events.append):
         for fault in (lambda node: cluster.partition([node]), lambda node: cluster.slow_disk(node, 1.0)):
-            cluster.client().put("k", "v", timeout=30)
+            cluster.client().put("k", "v", timeout=DURING_FAULTS)
             for node in cluster.nodes:
                 fault(node)
             with pytest.raises(OstrakaError):

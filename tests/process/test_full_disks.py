@@ -31,6 +31,7 @@ from ostraka.server.tasks.disk_space import (
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import settled, until
+from tests.timeouts import DURING_FAULTS
 
 SIZE = RESERVE_BYTES + RECOVERED_FREE_BYTES + (96 << 20)
 FULL = range(1 + faulty(size(3)), 1 + size(3))
@@ -121,7 +122,7 @@ def compacts(client: Client, revision: int) -> bool:
 
 @pytest.mark.parametrize("count", FULL)
 def test_deletions_work_when_free_space_is_below_the_reserve(small: Cluster, count: int) -> None:
-    with Client(small.endpoints, timeout=10) as client:
+    with Client(small.endpoints, timeout=DURING_FAULTS) as client:
         client.put("a", "1")
         client.put("b", "2")
         ballast = [fill(node, MIN_FREE_BYTES * SIZE // FULL_SCALE_BYTES // 2) for node in small.nodes[:count]]
@@ -140,7 +141,7 @@ def test_deletions_work_when_free_space_is_below_the_reserve(small: Cluster, cou
 def test_a_node_on_a_full_disk_uses_its_reserve(small: Cluster, count: int) -> None:
     """New log entries no longer fit. The node restarts by itself on its reserve, and reports it."""
     full = small.nodes[:count]
-    with Client(small.endpoints, timeout=10) as client:
+    with Client(small.endpoints, timeout=DURING_FAULTS) as client:
         client.put("a", "1")
         ballast = [fill(node, 0) for node in full]
 
@@ -166,10 +167,10 @@ def test_a_volume_of_64_mib_accepts_writes_and_recovers_after_deletions(tmp_path
     """Several clients fill it at full speed."""
 
     def fill_as(name: int) -> int:
-        with Client(cluster.endpoints, timeout=10) as client:
+        with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             return put_until_full(client, f"{name}/")
 
-    with on_disks(tmp_path, 1, 64 << 20) as cluster, Client(cluster.endpoints, timeout=10) as client:
+    with on_disks(tmp_path, 1, 64 << 20) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         for _ in range(3):
             with ThreadPoolExecutor(6) as clients:
                 assert sum(clients.map(fill_as, range(6))) > 8 << 20
@@ -182,9 +183,9 @@ def test_a_volume_of_64_mib_accepts_writes_and_recovers_after_deletions(tmp_path
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces")
 def test_a_sharded_keyspace_refuses_puts_on_a_full_disk_and_recovers_after_deletions(tmp_path: Path) -> None:
     """Its history is the only data that can be removed, and its clients can remove it while the disk is full."""
-    with on_disks(tmp_path, 1, 64 << 20) as cluster, Client(cluster.endpoints, timeout=10) as admin:
+    with on_disks(tmp_path, 1, 64 << 20) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as admin:
         admin.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True))
-        with Client(cluster.endpoints, timeout=10, keyspace="orders") as client:
+        with Client(cluster.endpoints, timeout=DURING_FAULTS, keyspace="orders") as client:
             assert put_until_full(client) > 4 << 20
 
             def refuses_transactions() -> bool:

@@ -21,6 +21,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client, Transaction
 from ostraka.harness.cluster import SERVE, Cluster, environment, free_ports
 from tests.conftest import CONSENSUS
+from tests.timeouts import DURING_FAULTS
 
 from .conftest import FAST
 from .test_members import Members
@@ -124,7 +125,7 @@ def test_the_port_of_a_keyspace_does_not_pass_for_other_keyspaces(port: str, tmp
 
 
 def test_a_transaction_adds_at_the_port_of_a_keyspace(port: str) -> None:
-    with Client(port, timeout=30) as client:
+    with Client(port, timeout=DURING_FAULTS) as client:
         for amount in (2, 3):
             with client.transaction() as transaction:
                 transaction.add("sum", amount)
@@ -140,7 +141,7 @@ def test_a_keyspace_is_usable_at_once_and_survives_restarts_and_the_loss_of_a_me
     cluster.stop()
     cluster.start()
     first.kill()
-    with Client([second.endpoint, third.endpoint], timeout=30) as client:
+    with Client([second.endpoint, third.endpoint], timeout=DURING_FAULTS) as client:
         client.call(PUT, etcd.PutRequest(key=b"bob", value=b"2"), metadata=ORDERS)
         found = client.call(RANGE, query, metadata=ORDERS)
         assert [pair.key for pair in found.kvs] == [b"alice", b"bob", b"zoe"]
@@ -164,7 +165,7 @@ def test_all_groups_of_a_keyspace_move_to_a_new_member(tmp_path: Path) -> None:
         new.kill()
         cluster.launch(new)
         cluster.await_ready()
-        with Client([new.endpoint], timeout=30) as client:
+        with Client([new.endpoint], timeout=DURING_FAULTS) as client:
             found = client.call(RANGE, etcd.RangeRequest(key=b"\0", range_end=b"\0"), metadata=ORDERS)
             assert [pair.key for pair in found.kvs] == [b"alice", b"zoe"]
 
@@ -173,7 +174,7 @@ def test_transfers_go_on_after_a_kill_and_a_watch_shows_each_one_whole(cluster: 
     """The sum of all accounts is the same at each revision that a watch reports, also while a range moves."""
     accounts = [f"{name}{number}" for name in ("ann", "zoe") for number in range(3)]
     first, second, third = cluster.endpoints
-    with Client([second, third], keyspace="orders", timeout=60) as client:
+    with Client([second, third], keyspace="orders", timeout=DURING_FAULTS) as client:
 
         @client.transactional
         def transfer(t: Transaction, source: str, target: str) -> None:

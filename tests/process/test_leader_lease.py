@@ -14,6 +14,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, leader_of, until
+from tests.timeouts import DURING_FAULTS
 
 
 @pytest.fixture(params=["raft", "multipaxos"])
@@ -41,7 +42,7 @@ def read_from_suspended_leader(cluster: Cluster, value: bytes) -> set[bytes | No
         contextlib.ExitStack() as stack,
         Client([node.endpoint for node in others]) as client,
     ):
-        sleepers = [stack.enter_context(Client([first.endpoint], timeout=30.0)) for _ in range(8)]
+        sleepers = [stack.enter_context(Client([first.endpoint], timeout=DURING_FAULTS)) for _ in range(8)]
         for sleeper in sleepers:
             sleeper.put("key", b"old")
             assert get(sleeper) == b"old"
@@ -65,7 +66,7 @@ def test_a_resumed_leader_answers_no_stale_read(leasing: Cluster) -> None:
 def test_writes_go_on_after_the_lease_of_a_dead_leader(leasing: Cluster) -> None:
     first = leader(leasing)
     others = [node for node in leasing.nodes if node is not first]
-    with Client([node.endpoint for node in others], timeout=30.0) as client:
+    with Client([node.endpoint for node in others], timeout=DURING_FAULTS) as client:
         client.put("key", b"before")
         first.kill()
         until(lambda: leader_of(others) is not None, "another leads", leasing)

@@ -24,7 +24,7 @@ def test_a_cluster_runs_without_functions_that_some_pythons_lack(tmp_path: Path)
     tls = context(authority)
     with Cluster(tmp_path / "cluster", size(3), command=SERVER, flags=flags(authority), tls=tls) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=10, verify=tls) as client:
+        with Client(cluster.endpoints, verify=tls) as client:
             for number in range(30):
                 client.put(f"{number}", b"v" * 1000)
         reserve = cluster.nodes[0].data / RESERVE_FILE
@@ -33,5 +33,5 @@ def test_a_cluster_runs_without_functions_that_some_pythons_lack(tmp_path: Path)
             node.kill()
             cluster.launch(node)
         cluster.await_ready()
-        with Client(cluster.endpoints, timeout=10, verify=tls) as client:
+        with Client(cluster.endpoints, verify=tls) as client:
             assert client.range(prefix=b"").count == 30

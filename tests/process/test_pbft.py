@@ -28,6 +28,7 @@ from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.certificates import Authority
 from tests.preloaded import run
 from tests.process.recorder import until
+from tests.timeouts import DURING_FAULTS
 
 TWO_FACED = (sys.executable, "-P", str(Path(__file__).with_name("two_faced_server.py")), "serve")
 EVIDENCE = (sys.executable, "-P", "-m", "ostraka.cli", "evidence")
@@ -113,7 +114,7 @@ def test_replies_name_the_members_that_confirmed_them(start, tmp_path: Path) -> 
     ca = Authority(tmp_path)
     cert, key = ca.issue("gateway", [HOST])
     with gateway(cluster, f"--cert-file={cert}", f"--key-file={key}") as endpoint:
-        with Client([endpoint], ca_cert=ca.ca_file, timeout=30) as client:
+        with Client([endpoint], ca_cert=ca.ca_file) as client:
             assert client.put("k", "v").revision
         with Client([endpoint]) as client, pytest.raises(NotSupported, match="this port requires TLS"):
             client.put("k", "v")
@@ -179,7 +180,9 @@ def test_leases_are_renewed_through_a_gateway(start) -> None:
 
 def test_our_client_gets_correct_replies_while_a_member_lies(start) -> None:
     cluster = start(4, "pbft")
-    with Client(cluster.endpoints, cluster_keys=cluster.directory / "keys" / CLUSTER_KEYS_FILE, timeout=30) as client:
+    with Client(
+        cluster.endpoints, cluster_keys=cluster.directory / "keys" / CLUSTER_KEYS_FILE, timeout=DURING_FAULTS
+    ) as client:
         revisions = [client.put("k", str(number)).revision for number in range(5)]
         assert revisions == sorted(set(revisions))
         cluster.nodes[1].kill()

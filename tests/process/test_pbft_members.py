@@ -15,12 +15,13 @@ from ostraka.transport.keys import add_key
 from tests.preloaded import run
 from tests.process.conftest import Start
 from tests.process.recorder import Recorder, until, verify
+from tests.timeouts import DURING_FAULTS
 
 OSTRAKA = (sys.executable, "-P", "-m", "ostraka.cli")
 
 
 def ostraka(endpoints: list[str], *words: str) -> subprocess.CompletedProcess[str]:
-    return run([*OSTRAKA, *words, f"--endpoints={','.join(endpoints)}", "--timeout=30"])
+    return run([*OSTRAKA, *words, f"--endpoints={','.join(endpoints)}", f"--timeout={DURING_FAULTS}"])
 
 
 def change(cluster: Cluster, *words: str) -> None:

@@ -23,6 +23,7 @@ from ostraka.transport.keys import CLUSTER_KEYS_FILE
 from tests.process.recorder import until
 from tests.process.test_pbft import ETCDCTL, TWO_FACED, etcdctl, gateway
 from tests.process.test_watches import EVERYTHING, Listening, Watcher
+from tests.timeouts import DURING_FAULTS
 
 
 @contextmanager
@@ -166,13 +167,13 @@ def test_watches_and_locks_of_our_client_work_while_a_member_lies(start) -> None
     keys = cluster.directory / "keys" / CLUSTER_KEYS_FILE
 
     async def in_a_loop() -> None:
-        async with AsyncClient(cluster.endpoints, cluster_keys=keys, timeout=30) as client:
+        async with AsyncClient(cluster.endpoints, cluster_keys=keys, timeout=DURING_FAULTS) as client:
             changes = client.watch("created")
             await client.put("created", "before")
             assert (await anext(changes)).value == b"before"
 
     asyncio.run(in_a_loop())
-    with Client(cluster.endpoints, cluster_keys=keys, timeout=30) as client:
+    with Client(cluster.endpoints, cluster_keys=keys, timeout=DURING_FAULTS) as client:
         created = client.watch("created")
         client.put("created", "again")
         assert next(created).value == b"again"

@@ -12,6 +12,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster, MemberProcess
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader_of, until
+from tests.timeouts import DURING_FAULTS
 
 
 @pytest.fixture
@@ -37,7 +38,7 @@ def test_a_phase_2_quorum_of_one_needs_all_members_for_an_election(one_accepts: 
     assert leader is not None
     others = [node for node in cluster.nodes if node is not leader]
     with contextlib.ExitStack() as stack:
-        client = stack.enter_context(Client([leader.endpoint], timeout=20.0))
+        client = stack.enter_context(Client([leader.endpoint], timeout=DURING_FAULTS))
         for node in others:
             node.kill()
         for number in range(20):

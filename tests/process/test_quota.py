@@ -11,6 +11,7 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import NoSpace
 from ostraka.harness.cluster import SERVE, Cluster
+from tests.timeouts import FOR_BULK_WORK
 
 pytestmark = pytest.mark.process
 MAINTENANCE = "/etcdserverpb.Maintenance/"
@@ -25,7 +26,7 @@ def test_compressible_data_fills_the_quota_and_compaction_makes_room(tmp_path):
     quota = 13 * 4096
     with member(tmp_path, quota) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=30) as client:
+        with Client(cluster.endpoints, timeout=FOR_BULK_WORK) as client:
             for _ in range(2):
                 accepted = 0
                 with pytest.raises(NoSpace):
@@ -47,7 +48,7 @@ def test_compressible_data_fills_the_quota_and_compaction_makes_room(tmp_path):
 
 def test_writes_that_come_together_do_not_exceed_the_quota(tmp_path):
     async def write(endpoints: list[str]) -> list[object]:
-        async with AsyncClient(endpoints, timeout=30) as client:
+        async with AsyncClient(endpoints, timeout=FOR_BULK_WORK) as client:
             puts = [client.put(f"{number}", bytes(100_000)) for number in range(60)]
             return await asyncio.gather(*puts, return_exceptions=True)
 
@@ -63,7 +64,7 @@ def test_failed_transactions_do_not_fill_the_quota(tmp_path):
     put = etcd.RequestOp(request_put=etcd.PutRequest(key=b"k", value=bytes(10_000)))
     with member(tmp_path, 100_000) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=30) as client:
+        with Client(cluster.endpoints, timeout=FOR_BULK_WORK) as client:
             for _ in range(50):
                 client.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(compare=[compare], success=[put]))
             client.put("key", bytes(10_000))

@@ -26,6 +26,7 @@ from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
 from tests.process.recorder import State, contents, fetch, put, settled, until
 from tests.process.test_data_directory import SEGMENT, bytes_of, flip
+from tests.timeouts import DURING_FAULTS
 
 
 def cluster_of(directory: Path) -> int:
@@ -43,7 +44,7 @@ def has_newest_format(node: MemberProcess) -> bool:
 
 
 def voters(node: MemberProcess) -> int:
-    with Client([node.endpoint], timeout=10.0) as client:
+    with Client([node.endpoint], timeout=DURING_FAULTS) as client:
         members = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest()).members
     return sum(not each.isLearner for each in members)
 
@@ -111,7 +112,7 @@ def test_half_of_the_members_continue_as_a_new_cluster(
     assert new_revision >= revision + 1_000_000_000
     assert new_pairs.keys() == pairs.keys()
     assert all(int(new_pairs[key].value) >= int(pair.value) for key, pair in pairs.items())
-    with Client([first.endpoint], timeout=10.0) as client, pytest.raises(EventsLost):
+    with Client([first.endpoint], timeout=DURING_FAULTS) as client, pytest.raises(EventsLost):
         next(iter(client.watch(b"1", start_revision=revision + 1)))
     for name in added:
         node = MemberProcess(name, choose_addresses(1)[0], cluster.directory)

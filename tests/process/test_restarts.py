@@ -16,6 +16,7 @@ from ostraka.harness.cluster import SERVE, MemberProcess, choose_addresses
 from ostraka.node.recovery.rollback import OLDER_COPY
 from tests.process.conftest import FAST
 from tests.process.recorder import until
+from tests.timeouts import DURING_FAULTS
 
 
 @pytest.mark.parametrize("consensus", ["raft", "pbft"])
@@ -27,7 +28,7 @@ def test_a_member_with_an_older_copy_of_its_disk_logs_it_and_serves_again(start,
     for number in range(2):
         cluster.launch(node)
         cluster.await_ready()
-        with Client([node.endpoint], timeout=20) as client:
+        with Client([node.endpoint], timeout=DURING_FAULTS) as client:
             client.put(f"k{number}", "v")
             assert client.get("k0").value == b"v"
         assert (OLDER_COPY in node.output()) == bool(number)
@@ -41,7 +42,7 @@ def test_a_rolling_restart_under_load_causes_no_unknown_outcome(start):
     running = [True]
 
     def write(key):
-        with Client(cluster.endpoints, timeout=60) as client:
+        with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             count = 0
             while running:  # A plain call is not repeated after an unknown outcome.
                 client.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=key, value=b"v"))
@@ -70,7 +71,7 @@ def test_a_member_joins_with_the_printed_flags_is_ready_as_a_voter_and_ends_with
     node.launch([*SERVE, *flags, *clients, "--data-dir", str(node.data), *FAST])
     try:
         until(lambda: "ready to serve" in node.output(), "the new member is ready")
-        with Client([node.endpoint], timeout=30) as client:
+        with Client([node.endpoint], timeout=DURING_FAULTS) as client:
             assert not any(each.learner for each in client.members()) and "listen there" not in node.output()
         assert main(["doctor", *endpoints]) in (0, 1) and "nothing listens" not in capsys.readouterr().out
         assert main(["member", "remove", "new", *endpoints]) == 0

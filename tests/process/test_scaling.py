@@ -7,11 +7,12 @@ from random import Random
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
+from tests.timeouts import WHILE_STARTING
 
 
 def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
     def run(*words, code=0):
-        assert main([*words, "--endpoints", cluster.nodes[0].endpoint, "--timeout", "30"]) == code
+        assert main([*words, "--endpoints", cluster.nodes[0].endpoint, f"--timeout={WHILE_STARTING}"]) == code
         return "".join(capsys.readouterr())
 
     def wait_for_replicas_on(*names):
@@ -33,14 +34,14 @@ def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
         cluster.add_data_node(flags=["--quota-backend-bytes", "200000"])
         second = cluster.add_data_node()
         cluster.await_ready()
-        assert main(["status", "--endpoints", second.endpoint, "--timeout", "30", "-o", "json"]) == 0
+        assert main(["status", "--endpoints", second.endpoint, f"--timeout={WHILE_STARTING}", "-o", "json"]) == 0
         assert json.loads(capsys.readouterr().out)[0]["name"] == "d2"
         shown = run("node", "drain", member.name)
         assert shown.startswith("replicas left: ") and shown.endswith("is drained\n")
         wait_for_replicas_on("d1", "d2")
         run("node", "drain", member.name, "--cancel")
         value = Random(1).randbytes(300_000)
-        with Client(member.endpoint, keyspace="orders", timeout=30) as client:
+        with Client(member.endpoint, keyspace="orders", timeout=WHILE_STARTING) as client:
             client.put("k", value)
             wait_for_replicas_on(member.name, "d2")
             run("put", "default", "is not stopped")

@@ -18,6 +18,7 @@ from ostraka.harness.cluster import HOST, SERVE, Cluster, MemberProcess
 from tests.conftest import size
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import put, until
+from tests.timeouts import DURING_FAULTS
 
 FILES = 200
 
@@ -54,7 +55,7 @@ def test_a_member_without_file_descriptors_keeps_serving_open_connections(start:
         fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
-    with Client([node.endpoint], timeout=20) as client:
+    with Client([node.endpoint], timeout=DURING_FAULTS) as client:
         client.put("a", "1")
         limit(open_files + 1)
         callers = []
@@ -83,7 +84,7 @@ def test_wall_clocks_that_differ_by_years_do_no_harm(tmp_path: Path) -> None:
     with Cluster(tmp_path / "cluster", size(3), flags=FAST) as cluster:
         cluster.start()
         other = cluster.nodes[0]
-        with Client(cluster.endpoints, timeout=20) as client:
+        with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=600))
             client.put("leased", "1", lease=7)
             other.kill()
@@ -114,7 +115,7 @@ def test_a_jump_of_the_wall_clock_does_no_harm(tmp_path: Path) -> None:
 
     with Cluster(tmp_path / "cluster", size(3), command=command, flags=FAST) as cluster:
         cluster.start()
-        with Client(cluster.endpoints, timeout=20) as client:
+        with Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
             for number, seconds in ((7, 600), (8, 5)):
                 client.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=number, TTL=seconds))
                 client.put(f"leased/{number}", "1", lease=number)

@@ -11,6 +11,7 @@ from ostraka.harness.cluster import Cluster
 from ostraka.model.placement import PlacedReplica
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
+from tests.timeouts import DURING_FAULTS
 
 PAIRS = {b"%c%d" % (first, number): b"%d" % number * 300_000 for number in range(3) for first in b"xka"}
 
@@ -20,15 +21,15 @@ def saved_pairs(path):
 
 
 def run(node, *words):
-    return main([*words, "--endpoints", node.endpoint, "--timeout", "60"])
+    return main([*words, "--endpoints", node.endpoint, f"--timeout={DURING_FAULTS}"])
 
 
 def connect(node):
-    return Client(node.endpoint, keyspace="orders", timeout=60)
+    return Client(node.endpoint, keyspace="orders", timeout=DURING_FAULTS)
 
 
 def has_one_group_on_each_node(member):
-    with Client(member.endpoint, timeout=60) as client:
+    with Client(member.endpoint, timeout=DURING_FAULTS) as client:
         return all(each.replicas == 1 for each in client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes)
 
 

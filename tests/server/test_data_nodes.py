@@ -28,6 +28,7 @@ from ostraka.transport import wire
 from ostraka.transport.join_query import open_for_client
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
+from tests.timeouts import WHILE_STARTING
 
 from .test_listener import TEST_TIMEOUT, in_loop
 
@@ -83,7 +84,7 @@ async def call(client, path, **fields):
 async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path, monkeypatch):
     async with running(flags(tmp_path, "m", "--zone=west")) as member:
         own = flags(tmp_path, "d", f"--join={member.url}", "--zone=east")
-        async with running(own) as node, AsyncClient(node.url, timeout=TEST_TIMEOUT) as client:
+        async with running(own) as node, AsyncClient(node.url, timeout=WHILE_STARTING) as client:
             async with client.watch("k", start_revision=1) as watch, client.lock("lock", ttl=TEST_TIMEOUT):
                 for _ in range(8):  # More than the window of a stream.
                     await client.put("k", bytes(1 << 20))
@@ -94,12 +95,12 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
             assert node.host.store.reference(b"h") is not None, "its table would store each large value twice"
             assert [each.name for each in await client.members()] == ["m"]
             await call(client, "/ostraka.v1.Keyspaces/Create", name="orders", sharded=True, data_groups=1)
-            async with AsyncClient(node.url, timeout=TEST_TIMEOUT, keyspace="orders") as orders:
+            async with AsyncClient(node.url, timeout=WHILE_STARTING, keyspace="orders") as orders:
                 await orders.put("a", "1")
                 assert (await orders.get("a")).value == b"1"
             assert {each.name: each.zone for each in node.group.query(c.ListNodes())} == {"m": "west", "d": "east"}
     monkeypatch.setattr(calls, "FIRST_RETRY_PAUSE", TEST_TIMEOUT)  # A retry near the deadline has an unknown outcome.
-    async with running(own) as node, AsyncClient(node.url, timeout=TEST_TIMEOUT) as client:
+    async with running(own) as node, AsyncClient(node.url, timeout=WHILE_STARTING) as client:
         assert node.keyspaces.get("orders")
         with pytest.raises(errors.NotExecuted):
             await call(client, PUT, key=b"k")
@@ -111,7 +112,7 @@ async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monke
     async with (
         running(flags(tmp_path, "m")) as member,
         running(flags(tmp_path, "d", f"--join={member.url}")) as node,
-        AsyncClient(node.url, timeout=TEST_TIMEOUT) as client,
+        AsyncClient(node.url, timeout=WHILE_STARTING) as client,
     ):
         await call(client, PUT, key=b"k")
         for protocol in member.listener.grpc:
@@ -159,7 +160,7 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
 @in_loop
 async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(bootstrap, "JOIN_TIMEOUT", 0)
-    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=TEST_TIMEOUT) as client:
+    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=WHILE_STARTING) as client:
         own = flags(tmp_path, "d", f"--join={member.url}")
         assert "no member accepts" in await refusal([*own, "--consensus=multipaxos"])
         with pytest.raises(errors.ConfigurationError, match="--process-peer-port"):
@@ -195,7 +196,7 @@ async def test_a_node_that_could_not_start_is_not_added(tmp_path, wrong):
 @in_loop
 async def test_a_member_does_not_get_the_peer_url_of_a_data_node(tmp_path):
     """The data node would be refused at its next start with another zone or version."""
-    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=TEST_TIMEOUT) as client:
+    async with running(flags(tmp_path, "m")) as member, AsyncClient(member.url, timeout=WHILE_STARTING) as client:
         _, joined = await prepare(flags(tmp_path, "d", f"--join={member.url}"))
         urls = joined.node.peer_urls
         for method, fields in (("MemberAdd", {}), ("MemberUpdate", {"ID": member.member.id})):

@@ -17,6 +17,7 @@ from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.sampling import Sampler, Threshold
 from ostraka.sharding.commands import OwnedRange
 from ostraka.transport import wire
+from tests.timeouts import WHILE_STARTING
 
 from .scripted import World
 from .test_listener import in_loop
@@ -82,7 +83,7 @@ def test_names_and_keys_are_only_for_root(path, needs_root):
 async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, caplog):
     caplog.set_level(logging.INFO, "ostraka.events")
     config = configuration(tmp_path, bcrypt_cost=4)
-    async with Run(config) as run, AsyncClient(config.listen_client_urls, timeout=60) as client:
+    async with Run(config) as run, AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING) as client:
         await run.server.serves_clients.wait()
         await client.call(
             "/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="k", sharded=True, splits=[b"m"])
@@ -116,7 +117,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
 async def check_measurements(server, config):
     server._monitor._ranges.take_loads = lambda seconds: []  # It would reset the counts.
     ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness)
-    async with AsyncClient(config.listen_client_urls, timeout=60, keyspace="k") as client:
+    async with AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING, keyspace="k") as client:
         await client.get("a")
         ranges.take_loads(1), sampler.take(0, 1)
         await client.put("a", "")

@@ -20,6 +20,7 @@ from ostraka.errors import TlsError
 from ostraka.transport.http2 import Status
 from ostraka.transport.tls import Credentials, TlsConfig
 from tests.certificates import Authority
+from tests.timeouts import NEVER_REACHED
 
 from .test_listener import STATUS, a_port, in_loop
 
@@ -80,7 +81,7 @@ async def test_a_client_that_is_not_allowed_learns_why(authority, reason, caplog
         client = await port.grpc()
         await client.answered(outcomes := client.send(STATUS, etcd.StatusRequest()))
         assert outcomes[0].status == Status.UNAVAILABLE and said in outcomes[0].message
-        async with AsyncClient([f"https://127.0.0.1:{port.address[1]}"], verify=port.tls, timeout=1000) as own:
+        async with AsyncClient([f"https://127.0.0.1:{port.address[1]}"], verify=port.tls, timeout=NEVER_REACHED) as own:
             with pytest.raises(TlsError, match=said):
                 await own.put("k")
         status, _, body = await port.http("GET /health")

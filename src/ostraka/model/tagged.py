@@ -86,6 +86,13 @@ def decode_tagged(encoded: bytes, home: str) -> Any:
     return _Tagging(home).untag(msgspec.msgpack.decode(encoded))
 
 
+def is_standard(value: Any) -> bool:
+    """True if a value can be encoded with only the types of Python itself, so that every program can decode it."""
+    if type(value) in _TYPES and type(value) not in SCALARS:
+        return all(map(is_standard, _TYPES[type(value)][0](value)))
+    return type(value) in SCALARS or (isinstance(value, type) and value in _BY_NAME.values())
+
+
 class _Tagging:
     """The conversion of one value, in either direction. Mutable parts are numbered in the order of completion."""
 

@@ -1,4 +1,4 @@
-"""A program's own values as JSON: the types of msgspec, and models of pydantic, which is never imported."""
+"""The JSON of msgspec and pydantic, without a check that values return as they were."""
 
 from __future__ import annotations
 
@@ -8,10 +8,7 @@ from typing import Any
 
 import msgspec
 
-
-def is_model(kind: Any) -> bool:
-    """True for a model class of pydantic."""
-    return isinstance(kind, type) and hasattr(kind, "model_validate_json")
+from ostraka.model.declarations import is_model
 
 
 def encode(value: Any) -> bytes:

@@ -1,0 +1,106 @@
+"""The parts of a value, each with its part of a JSON document."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+
+from ostraka.client.typed_json import plain
+from ostraka.model.declarations import DeclaredField, fields_of
+from ostraka.model.differences import SEQUENCES, SETS, Steps
+
+
+class Node:
+    """A value with the parsed JSON from which it was decoded, or to which it was encoded."""
+
+    def __init__(self, value: Any, json: Any, slot: str | int = "") -> None:
+        self.value: Final = value
+        self.json: Final = json
+        self.slot: Final = slot  # The key or position of `json` in its parent.
+
+    @property
+    def fields(self) -> dict[str, DeclaredField]:
+        """The declared fields, if this is a record that is stored as a JSON object."""
+        return (fields_of(type(self.value)) or {}) if isinstance(self.json, dict) and not self._is_root_model else {}
+
+    @property
+    def is_scalar(self) -> bool:
+        """True if the JSON has no parts."""
+        return not isinstance(self.json, dict | list)
+
+    @property
+    def _is_root_model(self) -> bool:
+        return getattr(self.value, "__pydantic_root_model__", False)
+
+    @cached_property
+    def parts(self) -> dict[str | int, Node]:
+        """The direct parts that both the value and the JSON have, by their steps."""
+        if self._is_root_model:
+            return {"root": Node(self.value.root, self.json)}
+        return {step: Node(part, self.json[slot], slot) for step, part, slot in self._slots()}
+
+    def _slots(self) -> Iterator[tuple[str | int, Any, str | int]]:
+        value, json = self.value, self.json
+        for name, field in self.fields.items():
+            if field.stored_name in json:
+                yield name, getattr(value, name, None), field.stored_name
+        if isinstance(value, dict) and isinstance(json, dict):
+            for step, ((key, part), slot) in enumerate(zip(value.items(), json, strict=False)):
+                yield step, part, key if type(key) is str and key in json else slot
+        elif isinstance(value, SEQUENCES + SETS) and isinstance(json, list):
+            yield from zip(range(len(value)), value, _positions(list(value), json), strict=False)
+
+    def along(self, path: Steps) -> list[Node]:
+        """This node and those on a path, as far as the JSON has them."""
+        nodes = [self]
+        for step in path:
+            if step not in nodes[-1].parts:
+                break
+            nodes.append(nodes[-1].parts[step])
+        return nodes
+
+    def at(self, path: Steps) -> Node | None:
+        """The node at the end of a path. None: the JSON lacks it."""
+        nodes = self.along(path)
+        return nodes[-1] if len(nodes) > len(path) else None
+
+    def records(self, path: Steps = ()) -> Iterator[tuple[Steps, Node]]:
+        """All records with their paths. The caller may add fields to the JSON of each, which are then visited, too."""
+        if self.fields:
+            yield path, self
+        items = self.json.values() if isinstance(self.json, dict) else self.json if isinstance(self.json, list) else ()
+        if self._is_root_model or not {dict, list}.isdisjoint(map(type, items)):
+            for step, part in self.parts.items():
+                yield from part.records((*path, step))
+
+
+def node_of(value: Any) -> Node:
+    """A value with its own JSON. That has all fields despite `omit_defaults`, because a default may change."""
+    root = Node(value, msgspec.json.decode(plain.encode(value)))
+    for _, record in root.records():
+        if isinstance(record.value, msgspec.Struct):
+            for name, field in record.fields.items():
+                if field.stored_name not in record.json and (part := getattr(record.value, name)) is not msgspec.UNSET:
+                    record.json[field.stored_name] = msgspec.json.decode(plain.encode(part))
+    return root
+
+
+def _positions(items: list[Any], json: list[Any]) -> list[int]:
+    """The position of each item in the JSON. A set, or a validator that sorts, gives records another order."""
+    unchanged = list(range(len(json)))
+    if len(json) < 2 or not all(fields_of(type(each)) for each in items):
+        return unchanged
+    own = msgspec.json.decode(plain.encode(items))
+    if own == json or not all(isinstance(each, dict) for each in (*own, *json)):
+        return unchanged
+    names = [name for name in json[0] if all(isinstance(each.get(name), str | int | float) for each in (*own, *json))]
+    positions: dict[tuple[Any, ...], list[int]] = {}
+    for position in reversed(unchanged):
+        positions.setdefault(tuple(json[position][name] for name in names), []).append(position)
+    try:
+        return [positions[tuple(each[name] for name in names)].pop() for each in own]
+    except LookupError:
+        return unchanged

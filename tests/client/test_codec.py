@@ -1,0 +1,221 @@
+"""A value returns as it was, or is refused, and the fields of other versions are kept."""
+
+import json
+from collections import Counter, deque
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+from enum import Enum, StrEnum
+from typing import Annotated, Any, Literal, TypedDict
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pydantic
+import pytest
+
+from ostraka.client.typed_json import Codec
+
+BERLIN = ZoneInfo("Europe/Berlin")
+TWICE = datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=1)  # Clocks show this time twice.
+KINDS = ("dataclass", "struct", "model")
+
+
+def record(kind, name="Row", /, **fields):
+    """A class with these fields. Each is a type, or a type and its default. A callable default is a factory."""
+    declare = {"dataclass": field, "struct": msgspec.field, "model": pydantic.Field}[kind]
+    declared = []
+    for key, each in fields.items():
+        hint, *default = each if isinstance(each, tuple) else (each,)
+        options = {"default_factory" if callable(value) else "default": value for value in default}
+        declared.append((key, hint, declare(**options)))
+    if kind == "model":
+        return pydantic.create_model(name, **{key: (hint, default) for key, hint, default in declared})
+    return (make_dataclass if kind == "dataclass" else msgspec.defstruct)(name, declared, kw_only=True)
+
+
+def again(value):
+    codec = Codec(type(value))
+    return codec.decode(codec.encode(value))
+
+
+@pytest.fixture(params=KINDS)
+def kind(request):
+    return request.param
+
+
+def test_types_and_zones_return(kind):
+    inner = record(kind, at=datetime)
+    for hint, value in (
+        (datetime, TWICE),
+        (time, time(9, tzinfo=BERLIN)),
+        (tuple[int, datetime], (1, TWICE)),
+        (dict[datetime, int], {TWICE: 1}),
+        (set[datetime], {TWICE}),
+        (dict[int, list[inner]], {1: [inner(at=TWICE), inner(at=TWICE.replace(fold=0))]}),
+        (dict[str, Any], {"a": (1, 2), "b": Decimal("1.10"), "c": {3: date.max}, "d": [UUID(int=1), {4}]}),
+        (Any, Counter("aab")),
+        (int, 10**30),
+    ):
+        row = record(kind, part=hint)(part=value)
+        assert repr(again(row)) == repr(row)
+
+
+def test_the_member_of_a_union_returns():
+    for hint, value in ((str | date, date.max), (float | Decimal, Decimal("0.1")), (deque[int], deque([1], 3))):
+        row = record("model", part=hint).model_construct(part=value)
+        assert repr(again(row)) == repr(row)
+
+
+def test_a_value_gets_its_declared_type():
+    inner, state = record("dataclass", number=int), StrEnum("State", "paid")
+    for hint, given, expected in (
+        (float, 1, 1.0),
+        (Decimal, 9.1, Decimal("9.1")),
+        (list[int], (1, 2), [1, 2]),
+        (set[int], [1, 1], {1}),
+        (set[tuple[int]], [[1]], {(1,)}),
+        (dict[str, date], {"a": "9999-12-31"}, {"a": date.max}),
+        (str, state.paid, "paid"),
+        (state, "paid", state.paid),
+        (inner, {"number": 1}, inner(number=1)),
+    ):
+        assert repr(again(record("dataclass", part=hint)(part=given)).part) == repr(expected)
+
+
+def test_another_class_is_refused(kind):
+    payment = record(kind, "Payment", cents=int)
+    card = type(payment)("Card", (payment,), {"__annotations__": {"number": str}, "__module__": __name__})
+    card = dataclass(card) if kind == "dataclass" else card
+    for hint, value in ((payment, card(cents=1, number="4")), (Any, payment(cents=1)), (Any, Enum("Size", "s").s)):
+        with pytest.raises(ValueError, match=rf"the {type(value).__name__} at `\$.parts\[0\]` would return as"):
+            again(record(kind, parts=list[hint])(parts=[value]))
+
+
+def test_a_union_of_equal_classes_needs_tags():
+    credit, debit = record("model", "Credit", cents=int), record("model", "Debit", cents=int)
+    with pytest.raises(ValueError, match=r"Debit at `\$.entry` would return as Credit"):
+        again(record("model", entry=credit | debit)(entry=debit(cents=1)))
+    credit, debit = (record("model", name, kind=(Literal[name], name)) for name in ("Credit", "Debit"))
+    row = record("model", entry=credit | debit)(entry=debit())
+    assert again(row) == row
+    stored = Codec(type(row)).encode(row, b'{"entry": {"kind": "Credit", "bank": "x"}}')
+    assert json.loads(stored) == {"entry": {"kind": "Debit"}}
+
+
+@dataclass
+class Price:
+    cents: int
+    log: list[str] = field(default_factory=list)
+
+    def __post_init__(self):
+        self.cents *= 100
+        self.log.append("created")
+
+
+class Account(pydantic.BaseModel):
+    password: Annotated[str, pydantic.AfterValidator(lambda text: f"{uuid4()}:{len(text)}")]
+    email: Annotated[str, pydantic.AfterValidator(str.lower)] = ""
+    prices: list[Price] = []
+
+
+def test_reading_does_not_hash_or_multiply_again():
+    account = Account(password="secret", prices=[Price(3), Price(4)])
+    assert again(account) == account
+    assert Codec(Price).decode(b'{"cents": 300, "log": ["created"]}') == Price(3)
+    assert Codec(Price).decode(Codec(Price).encode({"cents": 3})) == Price(3)
+    account.email = "Ann"
+    with pytest.raises(ValueError, match=r"`\$.email` would return with other contents"):
+        again(account)
+
+
+def test_a_derived_field_is_computed_before_it_is_stored():
+    @dataclass
+    class Line:
+        count: int
+        total: int = field(init=False)
+
+        def __post_init__(self):
+            self.total = 5 * self.count
+
+    line = Line(1)
+    stored = Codec(Line).encode(line)
+    line.count = 2
+    assert json.loads(Codec(Line, ["total"]).encode(line, stored)) == {"count": 2, "total": 10}
+    line.total = 9
+    with pytest.raises(ValueError, match="total` would return with other contents"):
+        Codec(Line).encode(line, stored)
+
+
+def test_a_correction_ends_with_its_value(kind):
+    row = record(kind, at=datetime)(at=TWICE)
+    data = Codec(type(row)).encode(row)
+    assert Codec(type(row)).decode(data.replace(b"2026-", b"2027-")).at.year == 2027
+    assert Codec(record(kind, at=str)).decode(data).at == TWICE.isoformat()
+    assert b"@" not in Codec(type(row)).encode(type(row)(at=TWICE.astimezone(UTC)), data)
+
+
+def test_unknown_fields_follow_their_items(kind):
+    old_item, new_item = record(kind, sku=str, count=int), record(kind, sku=str, count=int, at=(datetime | None, None))
+    old, newer = Codec(record(kind, items=list[old_item])), record(kind, items=list[new_item], banned=(bool, False))
+    items = [new_item(sku=sku, count=1, at=TWICE.replace(day=day)) for day, sku in enumerate("abc", 1)]
+    stored = Codec(newer).encode(newer(items=items, banned=True))
+    row = old.decode(stored)
+    row.items = [old_item(sku="c", count=2), row.items[1]]
+    items[2].count = 2
+    assert repr(Codec(newer).decode(old.encode(row, stored))) == repr(newer(items=items[:0:-1], banned=True))
+    row.items[0].sku = "d"
+    with pytest.raises(ValueError, match="`items` has the stored field `at`"):
+        old.encode(row, stored)
+
+
+class Strict(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    n: int = 1
+
+
+class StrictModel(pydantic.BaseModel, extra="forbid"):
+    n: int
+
+
+class Frozen(msgspec.Struct, frozen=True):
+    n: int
+
+
+class Typed(TypedDict):
+    n: int
+
+
+@pytest.mark.parametrize("hint", [Strict, StrictModel, Typed, pydantic.RootModel[record("model", n=int)]])
+def test_each_kind_of_record_keeps_unknown_fields(hint):
+    stored, codec = b'{"new": 2, "n": 1}', Codec(hint)
+    assert json.loads(codec.encode(codec.decode(stored), stored)) == json.loads(stored)
+
+
+def test_items_of_sets_and_dicts_keep_unknown_fields():
+    items = [{"n": number, "new": -number} for number in range(9)]
+    data = Codec(set[Frozen]).encode({*map(Frozen, range(1, 9))}, json.dumps(items).encode())
+    assert sorted(json.loads(data), key=str) == items[1:]
+    data = Codec(dict[int, Frozen]).encode({3: Frozen(7)}, json.dumps(dict(enumerate(items))).encode())
+    assert json.loads(data) == {"3": {"n": 7, "new": -3}}
+
+
+def test_a_field_that_a_validator_renames_is_not_kept():
+    class User(pydantic.BaseModel):
+        name: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return data | {"name": data["login"]} if "login" in data else data
+
+    stored = b'{"login": "ann", "banned": true}'
+    assert Codec(User).decode(stored).name == "ann"
+    assert json.loads(Codec(User).encode(User(name="bob"), stored)) == {"name": "bob", "banned": True}
+
+
+def test_only_defaults_that_vary_are_completed(kind):
+    item = record(kind, token=(UUID, uuid4))
+    codec = Codec(record(kind, items=list[item], at=(datetime, lambda: TWICE), tags=(list[str], list), n=(int, 1)))
+    data = codec.completed(b'{"items": [{}, {}], "new": 1}')
+    assert json.loads(data).keys() == {"items", "new", "at", "at@python"}
+    assert codec.completed(data) == data and codec.decode(data) == codec.decode(data)

@@ -49,9 +49,9 @@ pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS == "pbft", reaso
 class Site(AsyncExitStack):
     """A source, and a new Ostraka that accepts only small requests. `old` and `new` are their clients."""
 
-    def __init__(self, directory, source=ETCD):
+    def __init__(self, directory, source=ETCD, flags=()):
         super().__init__()
-        self.source = self.enter_context(cluster(directory / "old", 1, source, ["--bcrypt-cost", "4"]))
+        self.source = self.enter_context(cluster(directory / "old", 1, source, ["--bcrypt-cost", "4", *flags]))
         self.mirror = self.enter_context(cluster(directory / "new", flags=["--max-request-bytes", "100000"]))
         self.lines = []
 
@@ -121,7 +121,7 @@ async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp
         await old.put("lock", "next", lease=7)
         for number in range(3):
             await old.put(f"large/{number}" + "k" * 900_000, "")
-        await old.delete(prefix="large/")  # etcd sends this revision in fragments.
+        await old.delete(prefix="large/")  # This revision needs many steps.
         while not lossy.lost_answers + lossy.lost_questions:  # A busy machine sends fewer and larger pieces.
             await old.put("k", "more")
             await site.equal(*followers)
@@ -410,7 +410,7 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
             new.put("k", value)
             until(is_copied, "the standby follows")
         copier.kill()
-        assert "not copied: orders" in copier.output()
+        assert "not copied: orders (sharded keyspace)" in copier.output()
         lost = new.put("k", "lost").revision
         clusters["new"].stop()
         assert (main(stand_by), main(fail_over)) == (1, 0)

@@ -12,6 +12,7 @@ from ostraka.api import etcd
 from ostraka.backup.contents import open_backup
 from ostraka.database import commands as c
 from ostraka.database import error_messages, mvcc
+from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.machine import Database
 from ostraka.database.mirror import actions as a
 from ostraka.database.mirror import steps
@@ -220,3 +221,15 @@ async def test_a_snapshot_of_another_history_changes_nothing(mirror, tmp_path, k
     with pytest.raises(Refused, match="history differs"):
         await snapshots.load(snapshot_of(source, tmp_path / "file"), mirror)
     assert (mirror.revision, mirror.status.phase) == (2, a.Phase.FOLLOWING)
+
+
+def test_the_data_that_is_not_copied_is_stored_once_all_members_can_do_that():
+    report = a.ReportNotCopied(["cart (bucket)"])
+    mirror = Mirror(a.Claim(5, 1), report)
+    assert mirror.ask(a.ReadCoverage()) == a.Coverage(report.parts, has_objects=False)
+    mirror.step(a.LoadObjects([(OBJECT_ROWS[0] + b"counter", b"")]))
+    assert mirror.ask(a.ReadCoverage()).has_objects
+    older = LocalDatabase(DictTable())
+    older.do(c.ClusterVersion(c.VERSION_12))
+    done = [older.do(c.MirrorStep(1, number, c.encode(each))) for number, each in enumerate((a.Claim(5, 1), report))]
+    assert done == [c.Done(), error_messages.UNKNOWN_COMMAND]

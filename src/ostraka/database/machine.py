@@ -26,6 +26,7 @@ from ostraka.database.commands import (
     RELEASED_VERSIONS,
     VERSION_11,
     VERSION_12,
+    VERSION_13,
     AddDataGroup,
     AddMember,
     AddNode,
@@ -130,7 +131,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import StateDigest, TrackedTable
-from ostraka.database.mirror.actions import ReadMirror
+from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
 from ostraka.database.mirror.steps import READ_ONLY, MirrorSteps, is_write
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.database.sessions import Sessions, reply_and_user
@@ -234,7 +235,6 @@ class Database:
             LeaseRevoke: self._revoke,
             LeaseTimeToLive: self._time_to_live,
             MirrorStep: self._mirror_step,
-            **dict.fromkeys(get_args(AuthCommand), self._change_auth),
         }
         self._member_commands: Final = self._member_handlers()
         self.load(table)
@@ -367,6 +367,8 @@ class Database:
                 return self._status()
             case ReadMirror():
                 return self._mirror.state
+            case ReadCoverage():
+                return self._mirror.coverage()
             case ReadAuth():
                 return self._auth
             case ReadLastCompaction():
@@ -783,6 +785,7 @@ class Database:
         if full and not command.raised:
             self._alarm(Alarm(command.member, False))
         self._choose_handlers()
+        self._notices.append(command)
         return refused or AlarmSet(self._state.revision, found)
 
     def _create(self, create: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
@@ -859,7 +862,13 @@ class Database:
         if self._alarms.has(AlarmKind.CORRUPT):
             clients |= dict.fromkeys((Put, DeleteRange, Compact, LeaseGrant, LeaseRevoke), self._refuse_as_corrupt)
             clients[Txn] = self._refuse_txn_as_corrupt
+        clients |= dict.fromkeys(get_args(AuthCommand), self._change_auth)
+        is_fenced = self._alarms.has(AlarmKind.CORRUPT) and self._state.cluster_version >= VERSION_13
+        if is_fenced:
+            clients |= dict.fromkeys((*get_args(AuthCommand), InKeyspace), self._refuse_as_corrupt)
         self._commands = self._member_commands | clients
+        if is_fenced:
+            self._commands[DeleteBucket] = self._refuse_as_corrupt
         if full or self._alarms.has(AlarmKind.CORRUPT):
             self._commands[Calls] = self._refuse_for_space if full else self._refuse_as_corrupt
         if self._auth.enabled:

@@ -6,7 +6,10 @@ import asyncio
 from collections.abc import AsyncGenerator, Iterable
 from typing import Any, Final
 
+import msgspec
+
 from ostraka.api import etcd
+from ostraka.api.monitoring import NODES, NodeStatus
 from ostraka.api.services import COPIER, MIRROR_STATUS, MIRROR_STEP
 from ostraka.backup.restore import stored_pair
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
@@ -26,7 +29,10 @@ MAX_PAGE_KEYS: Final = 2000
 PAGE_BYTES: Final = 2 << 20  # A page of keys that is smaller is followed by a longer one.
 MAX_PARALLEL_CALLS: Final = 200
 MAX_UNCOPIED_BYTES: Final = 256 << 20  # Maximum size of received changes that wait for the mirror.
+OBJECTS: Final = "the replicated objects"
+TXN: Final = "/etcdserverpb.KV/Txn"
 
+_GRPC_OVERHEAD_BYTES: Final = 512 << 10  # A server receives messages that exceed its --max-request-bytes by this much.
 _ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 
 
@@ -56,14 +62,23 @@ class Side:
     async def read_revision(self) -> int:
         return int((await self.range()).header.revision)
 
-    async def lease_ids(self) -> set[int]:
-        """All leases. An etcd member lists them even if it lags behind, so it must answer a linearizable read first."""
+    async def _read_current(self, path: str, request: Any) -> Any:
+        """A member answers this call even if it lags behind. So it must answer a linearizable read first."""
         current = set()
         while True:
             current |= {(await self.range()).header.member_id for _ in self.calls.endpoints.each}
-            reply = await self.read("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest())
+            reply = await self.read(path, request)
             if reply.header.member_id in current:
-                return {each.ID for each in reply.leases}
+                return reply
+
+    async def lease_ids(self) -> set[int]:
+        reply = await self._read_current("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest())
+        return {each.ID for each in reply.leases}
+
+    async def nodes(self) -> list[NodeStatus]:
+        """The members and data nodes of an Ostraka cluster that have ever started."""
+        reply = await self.calls.unary(NODES, etcd.MonitoringRequest(), writes=False)
+        return [each for each in msgspec.json.decode(reply.json, type=list[NodeStatus]) if each.name]
 
     async def auth_version(self) -> tuple[int, bool]:
         """The auth revision, and True if a login is required. The pair rises with each change of users or roles."""
@@ -73,6 +88,28 @@ class Side:
 
 class Source(Side):
     """The cluster that is copied: etcd, or Ostraka."""
+
+    _is_etcd = False  # True once it has refused one of Ostraka's own methods.
+
+    async def is_etcd_3_5(self) -> bool:
+        request = etcd.StatusRequest()
+        replies = [await self.read("/etcdserverpb.Maintenance/Status", request) for _ in self.calls.endpoints.each]
+        return any(each.version.startswith("3.5.") for each in replies)
+
+    async def accepts_operations(self, count: int) -> bool:
+        """True if a transaction may have this many operations."""
+        read = etcd.RequestOp(request_range=etcd.RangeRequest(key=FIRST_KEY))
+        return await self._accepts(TXN, etcd.TxnRequest(failure=[read] * count))
+
+    async def has_request_limit_above(self, size: int) -> bool:
+        return await self._accepts(RANGE, etcd.RangeRequest(key=bytes(size + _GRPC_OVERHEAD_BYTES)))
+
+    async def _accepts(self, path: str, request: Any) -> bool:
+        try:
+            await self.read(path, request)
+        except Refused:
+            return False
+        return True
 
     async def is_compacted(self, revision: int) -> bool:
         try:
@@ -91,23 +128,42 @@ class Source(Side):
             found += [(each.ID, each.grantedTTL) for each in replies if each.grantedTTL or each.TTL != -1]
         return found
 
-    async def alarms(self) -> set[int]:
-        """The member ids of all alarms CORRUPT."""
-        reply = await self.read(_ALARM, etcd.AlarmRequest(action="GET", alarm="CORRUPT"))
+    async def alarms(self, kind: str = "CORRUPT") -> set[int]:
+        """The member ids of all alarms of this kind. "NONE": of any kind."""
+        reply = await self.read(_ALARM, etcd.AlarmRequest(action="GET", alarm=kind))
         return {each.memberID for each in reply.alarms}
 
-    async def set_alarm(self, member: int, raised: bool) -> None:
-        request = etcd.AlarmRequest(action="ACTIVATE" if raised else "DEACTIVATE", memberID=member, alarm="CORRUPT")
+    async def set_alarm(self, member: int, raised: bool, kind: str = "CORRUPT") -> None:
+        request = etcd.AlarmRequest(action="ACTIVATE" if raised else "DEACTIVATE", memberID=member, alarm=kind)
         self._checked(await self.calls.unary(_ALARM, request, repeatable=True))
 
-    async def left_out(self) -> list[str]:
-        """The names of the sharded keyspaces and buckets, which a mirror does not copy."""
+    async def keyspaces_and_buckets(self) -> list[str]:
+        """Descriptions of the sharded keyspaces and the buckets."""
+        if self._is_etcd:
+            return []
         try:
             sharded = await self.read("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest())
-            buckets = await self.read("/ostraka.v1.Buckets/List", etcd.BucketListRequest())
         except NotSupported:
+            self._is_etcd = True
             return []
-        return [each.name for each in (*sharded.keyspaces, *buckets.buckets)]
+        buckets = await self._read_current("/ostraka.v1.Buckets/List", etcd.BucketListRequest())
+        parts = {"sharded keyspace": sharded.keyspaces, "bucket": buckets.buckets}
+        return [f"{each.name} ({kind})" for kind, found in parts.items() for each in found]
+
+    async def has_objects(self) -> bool | None:
+        """True if it has replicated objects. None: it is an earlier release, so only a snapshot shows that."""
+        if self._is_etcd:
+            return False
+        try:
+            status = await self.read(MIRROR_STATUS, etcd.MirrorStatusRequest())
+        except NotSupported:
+            return None
+        return status.has_objects if status.command_version else None
+
+    async def not_copied(self) -> list[str]:
+        """Descriptions of all data that a mirror does not copy."""
+        parts = await self.keyspaces_and_buckets()
+        return [*parts, OBJECTS] if await self.has_objects() else parts
 
     async def watch(self, after: int) -> ResponseStream:
         """Begin to receive all changes after this revision. The caller must close the stream.
@@ -121,12 +177,16 @@ class Source(Side):
         stream = ResponseStream(endpoint.name, calls.loop, MAX_UNCOPIED_BYTES)
         stream.call = endpoint.stream(WATCH, stream, token)
         # It begins one revision early: etcd before 3.5.16 omits the deletions of a compacted first revision.
-        create = etcd.WatchCreateRequest(key=FIRST_KEY, range_end=OPEN_END, start_revision=after, fragment=True)
+        # It has no fragments: etcd's work for each one is quadratic in its events, and takes minutes for small ones.
+        create = etcd.WatchCreateRequest(key=FIRST_KEY, range_end=OPEN_END, start_revision=after)
         stream.call.send(etcd.WatchRequest(create_request=create).SerializeToString())
         return stream
 
     async def changes(self, stream: ResponseStream, after: int) -> AsyncGenerator[list[KeyValue]]:
-        """The changes of a watch that come after this revision, in whole revisions."""
+        """The changes of a watch that come after this revision, in whole revisions.
+
+        Raises TooLarge if a response exceeds the size of a message. etcd puts up to 1,000 revisions into one.
+        """
         pairs: list[KeyValue] = []
         while (message := await stream.next()) is not None:
             response = self._checked(etcd.WatchResponse.FromString(message))
@@ -137,14 +197,12 @@ class Source(Side):
                 for each in response.events
                 if each.kv.mod_revision > after
             ]
-            if pairs and not response.fragment and (len(pairs) >= MAX_PAGE_KEYS or not stream.has_messages):
+            if pairs and (len(pairs) >= MAX_PAGE_KEYS or not stream.has_messages):
                 yield pairs
                 pairs = []
-            elif response.fragment and pairs and pairs[0].mod_revision < (last := pairs[-1].mod_revision):
-                yield [each for each in pairs if each.mod_revision < last]
-                pairs = [each for each in pairs if each.mod_revision == last]
         assert stream.outcome is not None, "the stream has ended"
-        raise NotExecuted(f"the watch has ended: {error_of(stream.endpoint, stream.outcome, writes=False)}")
+        kind = TooLarge if " larger than max " in stream.outcome.message else NotExecuted
+        raise kind(f"the watch has ended: {error_of(stream.endpoint, stream.outcome, writes=False)}")
 
 
 class Target(Side):

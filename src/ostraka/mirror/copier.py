@@ -10,16 +10,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine
-from contextlib import aclosing, closing
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import aclosing, closing, suppress
 from typing import Any, Final
 
 from ostraka.backup.revisions import DEFAULT_BUMP
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.watch import ResponseStream
-from ostraka.database.mirror.actions import OPEN, Append, Claim, CompactHistory, Phase, ReportLag
+from ostraka.database.commands import VERSION_13, KeyValue
+from ostraka.database.mirror.actions import OPEN, Append, Claim, CompactHistory, Phase, ReportLag, ReportNotCopied
 from ostraka.database.mvcc import OPEN_END
-from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupported, OstrakaError, Refused
+from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupported, OstrakaError, Refused, TooLarge
 from ostraka.mirror import snapshots
 from ostraka.mirror.clusters import FIRST_KEY, Source, Target
 
@@ -46,6 +47,8 @@ class Copier:
         self.epoch = 0  # The last epoch that this copier has claimed.
         self.changed_keys: set[bytes] | None = None  # Collects the keys of copied changes, unless it is None.
         self._copied = 0  # The revision up to which `changed_keys` is complete.
+        self._is_appending = False  # True while the copier does not wait for the watch.
+        self._not_copied: list[str] = []  # As last reported to the operator.
         self._has_copied: Final = asyncio.Event()
         self._copying_leases: Final = asyncio.Lock()  # So that an older TTL never replaces a newer one.
         self._copying_users: Final = asyncio.Lock()
@@ -109,8 +112,6 @@ class Copier:
                 "the source and the mirror have the same cluster id: check the endpoints, or start the mirror with "
                 "another --initial-cluster-token; nothing was done"
             )
-        if not self.epoch and (names := await source.left_out()):
-            self.report(f"warning: these sharded keyspaces and buckets are not copied: {', '.join(names)}")
         epoch = target.status.epoch + 1
         await target.begin(Claim(source.cluster, epoch))
         self.epoch = epoch
@@ -121,11 +122,42 @@ class Copier:
         """The member id of the alarm with which this epoch may stop the source."""
         return int(self.target.status.first_copier >> _EPOCH_BITS << _EPOCH_BITS) + self.epoch
 
+    async def stop_source(self) -> None:
+        """Raise the alarms of this epoch."""
+        # In etcd 3.5, the first alarm of a kind replaces the rules of the other kind. So a put beyond the quota would
+        # let deletions pass again, unless NOSPACE is raised already.
+        if await self.source.is_etcd_3_5():
+            await self.source.set_alarm(self.alarm, True, "NOSPACE")
+        await self.source.set_alarm(self.alarm, True)
+
+    async def resume_source(self, alarm: int) -> None:
+        """Clear the alarms with this member id. Their epoch must have ended."""
+        for kind in ("NOSPACE", "CORRUPT"):
+            await self.source.set_alarm(alarm, False, kind)
+
     async def _clear_old_alarms(self) -> None:
-        for alarm in sorted(await self.source.alarms()):
-            if self.alarm - self.epoch < alarm < self.alarm:
-                await self.source.set_alarm(alarm, False)
-                self.report("a switch was not completed: the source accepts writes again")
+        alarms = await self.source.alarms("NONE")
+        for alarm in [each for each in sorted(alarms) if self.alarm - self.epoch < each < self.alarm]:
+            await self.resume_source(alarm)
+            self.report("a switch was not completed: the source accepts writes again")
+            await self.warn_of_unprotected_users("Check its users and roles, since the mirror copies them")
+
+    async def warn_of_unprotected_users(self, advice: str) -> None:
+        _, requires_login = await self.source.auth_version()
+        if requires_login and await self.source.is_etcd_3_5():
+            self.report(
+                "warning: while a switch stops etcd 3.5, each of its clients can change users and roles, and so read "
+                f"all keys. {advice}"
+            )
+
+    async def report_not_copied(self) -> None:
+        """Tell the operator and the mirror about the source's other data, if that has changed."""
+        parts, status = await self.source.not_copied(), self.target.status
+        if parts and parts != self._not_copied:
+            self.report(f"warning: this data is not copied: {', '.join(parts)}")
+        self._not_copied = parts
+        if parts != status.not_copied and status.command_version >= VERSION_13:
+            await self.target.send(ReportNotCopied(parts))
 
     async def copy_during(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Copy in the claimed epoch. Start `work` when the mirror is loaded, and end with it."""
@@ -143,8 +175,15 @@ class Copier:
             if target.revision < after:
                 raise NotExecuted("the snapshot came from a member that lags behind")
             await self._copy_compaction()  # A full mirror needs it before it can accept changes.
+            await self.report_not_copied()
             self._copied = target.revision
-            polls = (self.copy_leases, self.copy_users, self._copy_compaction, self._clear_old_alarms)
+            polls = (
+                self.copy_leases,
+                self.copy_users,
+                self._copy_compaction,
+                self._clear_old_alarms,
+                self.report_not_copied,
+            )
             await _until_first(work(), self._copy_changes(stream), self._detect_stall(), *map(_poll, polls))
 
     async def _needs_snapshot(self) -> bool:
@@ -165,16 +204,39 @@ class Copier:
         return False
 
     async def _copy_changes(self, stream: ResponseStream) -> None:
-        async with aclosing(self.source.changes(stream, self._copied)) as changes:
-            async for pairs in changes:
-                for batch in snapshots.batches(pairs):
-                    # Known leases are read, too: a client may have granted the same id again, with another TTL.
-                    await self._copy_ttls({pair.lease for pair in batch if pair.lease})
-                    await self.target.send(Append(batch))
-                    if self.changed_keys is not None:
-                        self.changed_keys.update(pair.key for pair in batch)
-                    self._copied = batch[-1].mod_revision
-                    self._has_copied.set()
+        while True:
+            with closing(stream), suppress(TooLarge):
+                async with aclosing(self.source.changes(stream, self._copied)) as changes:
+                    async for pairs in changes:
+                        await self._without_watch(self._append(pairs))
+            await self._without_watch(self._append_from_snapshot())
+            stream = await self.source.watch(self._copied)
+
+    async def _without_watch(self, work: Work) -> None:
+        """Do work whose duration is no stall of the watch."""
+        self._is_appending = True
+        try:
+            await work
+        finally:
+            self._is_appending = False
+
+    async def _append_from_snapshot(self) -> None:
+        """Unlike a load, this keeps the mirror complete, so it can fail over meanwhile."""
+        self.report("the next changes are too large for a watch: reading them from a snapshot")
+        snapshot = await snapshots.download(self.source)
+        if snapshot.compact_revision > self._copied:
+            raise NotExecuted("the source has compacted the next changes")
+        await self._append(await snapshot.pairs_after(self._copied))
+
+    async def _append(self, pairs: Iterable[KeyValue]) -> None:
+        for batch in snapshots.batches(pairs):
+            # Known leases are read, too: a client may have granted the same id again, with another TTL.
+            await self._copy_ttls({pair.lease for pair in batch if pair.lease})
+            await self.target.send(Append(batch))
+            if self.changed_keys is not None:
+                self.changed_keys.update(pair.key for pair in batch)
+            self._copied = batch[-1].mod_revision
+            self._has_copied.set()
 
     async def catch_up(self) -> int:
         """Wait until the mirror has the source's present revision, and return that."""
@@ -188,7 +250,7 @@ class Copier:
         while True:
             revision, copied = await self.source.read_revision(), self._copied
             await asyncio.sleep(STALL_TIMEOUT)
-            if self._copied == copied < revision:
+            if self._copied == copied < revision and not self._is_appending:
                 raise NotExecuted(f"the source's watch has not sent the revision {copied + 1}")
 
     async def copy_leases(self, reads_all: bool = False) -> None:

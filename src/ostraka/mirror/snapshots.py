@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import changes, lease_ttls
+from ostraka.backup.own_buckets import OBJECTS
 from ostraka.backup.restore import stored_pair
 from ostraka.backup.users import read_users
 from ostraka.client.backup import download_backup
@@ -41,6 +42,14 @@ class SourceSnapshot:
             self.revision = max(self.revision, change.revision)
             if change.pair.key:
                 yield stored_pair(change.pair, change.revision, change.is_deletion)
+
+    async def pairs_after(self, revision: int) -> Iterator[KeyValue]:
+        """The history after this revision. A thread skips the older changes, which may take seconds."""
+        later = (pair for pair in self.pairs() if pair.mod_revision > revision)
+        return chain(await asyncio.to_thread(list, islice(later, 1)), later)
+
+    def has_objects(self) -> bool:
+        return any(self._file.rows(OBJECTS))
 
     def ttls(self) -> list[tuple[int, int]]:
         return lease_ttls(self._file)
@@ -83,11 +92,8 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     await send_leases(target, snapshot.ttls(), [])
     # The true revisions of these deletions are compacted. So no client can read that they have another one here.
     deletions = [KeyValue(key, 0, present + 1, 0, b"") for key in deleted]
-    parts = batches(chain(deletions, (pair for pair in snapshot.pairs() if pair.mod_revision > present)))
-    part = await asyncio.to_thread(next, parts, None)  # It skips all older changes, which may take seconds.
-    while part is not None:
+    for part in batches(chain(deletions, await snapshot.pairs_after(present))):
         await target.send(Load(part, snapshot.compact_revision))
-        part = next(parts, None)
     await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
 
 

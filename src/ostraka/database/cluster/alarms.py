@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database import error_messages
-from ostraka.database.commands import Failure, SetAlarm
+from ostraka.database.commands import DatabaseStatus, Failure, SetAlarm
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import NodeId
 
@@ -25,7 +25,12 @@ class AlarmKind(IntEnum):
     """etcd's kinds of alarms."""
 
     NOSPACE = 1  # Commands that need space are refused.
-    CORRUPT = 2  # All commands that write keys or leases are refused.
+    CORRUPT = 2  # All writes are refused, except renewals of leases: see also `server.rpc.write_fence`.
+
+
+def corrupt_members(status: DatabaseStatus) -> tuple[NodeId, ...]:
+    """The member ids of all alarms CORRUPT."""
+    return tuple([member for kind, member in status.alarms if kind == AlarmKind.CORRUPT])
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -56,6 +56,17 @@ class ReadMirror(msgspec.Struct, frozen=True, gc=False):
     """Read the mirror's progress. Answer: the live `MirrorState`, which must not be changed."""
 
 
+class ReadCoverage(msgspec.Struct, frozen=True, gc=False):
+    """Read the facts about data that no mirror copies. Answer: `Coverage`."""
+
+
+class Coverage(msgspec.Struct, frozen=True):
+    """The answer to `ReadCoverage`. mirror.proto explains the fields."""
+
+    not_copied: list[str]
+    has_objects: bool
+
+
 class Action(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A change of a mirror."""
 
@@ -133,6 +144,12 @@ class FailOver(Action, frozen=True, tag=11):
     revision: Number
 
 
+class ReportNotCopied(Action, frozen=True, tag=12):
+    """Store the descriptions of the source's data that the mirror lacks. Since version 13."""
+
+    parts: list[str]
+
+
 class LoadObjects(Action, frozen=True, tag=20):
     """Store all rows of a backup's replicated objects. It is one action, since a member can't start with a part."""
 
@@ -157,6 +174,7 @@ decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
     | Switch
     | Finish
     | FailOver
+    | ReportNotCopied
     | LoadObjects
     | Restored
 ).decode

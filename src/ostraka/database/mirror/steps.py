@@ -1,6 +1,7 @@
 """Executes the steps of a copier. A refused step changes nothing.
 
-Rows: `ps` holds the `MirrorState`. `pp` and a step's number hold a part of an incomplete action.
+Rows: `ps` holds the `MirrorState`. `pp` and a step's number hold a part of an incomplete action. `pn` holds the
+last `ReportNotCopied`.
 
 Evidence: tests/mirror/test_steps.py; docs/decisions/0039-a-mirror-is-fed-through-the-log.md.
 """
@@ -18,6 +19,7 @@ from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.cluster import buckets, keyspaces
 from ostraka.database.commands import (
     MAX_RAISED_REVISION,
+    VERSION_13,
     Code,
     Command,
     Failure,
@@ -37,6 +39,7 @@ from ostraka.database.state import DatabaseState
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change, TableView
 
+_NOT_COPIED: Final = b"pn"
 _PARTS: Final = b"pp"
 _PARTS_END: Final = b"pq"
 
@@ -110,6 +113,13 @@ class MirrorSteps:
         """The error for a client's write while the mirror is closed."""
         return RESTORING if self.state.restores else READ_ONLY
 
+    def coverage(self) -> actions.Coverage:
+        row = self._table.get(_NOT_COPIED)
+        return actions.Coverage([] if row is None else msgspec.msgpack.decode(row), self._has_objects())
+
+    def _has_objects(self) -> bool:
+        return any(self._table.table.scan(*OBJECT_ROWS))
+
     def execute(self, step: MirrorStep, now: ClusterTime, alarm: Failure | None) -> Executed | Failure:
         """Execute a step. `alarm`: the reason why this cluster accepts no new data now."""
         state = self.state
@@ -170,7 +180,7 @@ class MirrorSteps:
     def _is_new(self) -> bool:
         table = self._table.table
         has_others = len(self._leases) or self._auth.version or keyspaces.known(table) or buckets.known(table).buckets
-        return self._database.revision == 1 and not has_others and not any(table.scan(*OBJECT_ROWS))
+        return self._database.revision == 1 and not has_others and not self._has_objects()
 
     def _next_step(self, step: MirrorStep, now: ClusterTime, alarm: Failure | None) -> Executed | Failure:
         state = self.state
@@ -215,6 +225,8 @@ class MirrorSteps:
                     self._auth.restore(action.users, action.roles, action.enabled, action.revision)
             case actions.ReportLag():
                 state.source_revision, state.complete_at = action.source_revision, action.complete_at
+            case actions.ReportNotCopied() if database.cluster_version >= VERSION_13:
+                self._table.put(_NOT_COPIED, encode(action.parts))
             case actions.LoadObjects() if all(key.startswith(OBJECT_ROWS[0]) for key, _ in action.rows):
                 for key, row in action.rows:
                     self._table.table.put(key, row)

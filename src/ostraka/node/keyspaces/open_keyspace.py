@@ -177,9 +177,9 @@ class OpenKeyspace:
         if group.role == "leader":
             self.load.count_changes(outcome.changes)
 
-    def tidy(self, auth: AuthState, has_room: bool) -> None:
+    def tidy(self, auth: AuthState, has_room: bool, expires_leases: bool) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
-        if self.is_leader:
+        if self.is_leader and expires_leases:
             self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
         if self.is_leader and not self._is_tidying:
             self._is_tidying = True

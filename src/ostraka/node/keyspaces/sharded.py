@@ -23,6 +23,7 @@ import msgspec
 
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster.alarms import corrupt_members
 from ostraka.database.cluster.keyspaces import unknown
 from ostraka.database.commands import (
     AddNode,
@@ -326,7 +327,8 @@ class Keyspaces:
         auth = self._group.query(ReadAuth())
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
-                keyspace.tidy(auth, has_room=not self.placer.lacks_space(keyspace.keyspace, ()))
+                has_room = not self.placer.lacks_space(keyspace.keyspace, ())
+                keyspace.tidy(auth, has_room, expires_leases=not corrupt_members(self._group.query(ReadStatus())))
             else:
                 self.delete(keyspace, _ignore)
 

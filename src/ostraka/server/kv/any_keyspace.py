@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ostraka.api.packing import Packer
-from ostraka.database.commands import Command, Failure, LeaseGrant, Txn
+from ostraka.database.commands import Command, Failure, LeaseGrant, RegisterSession, Txn
+from ostraka.database.mirror.steps import is_write
 from ostraka.database.txn import has_puts
 from ostraka.server.kv.sharded import packer_of, reply_of
 from ostraka.server.kv.sharded_commands import caller_of, work_of
@@ -44,6 +45,8 @@ def command_handler(
 
 def execute_sharded(rpc: Rpc, command: Command) -> Steps[Any]:
     """Execute a command for the caller in its sharded keyspace. Returns its reply, which may be a `Failure`."""
+    if is_write(command) and not isinstance(command, RegisterSession):
+        rpc.begin_write()
     needs_space = isinstance(command, LeaseGrant) or (isinstance(command, Txn) and has_puts(command))
     if needs_space and rpc.member.lacks_space(rpc.call, rpc.size, rpc.keyspace):
         return Failure(*NO_SPACE)

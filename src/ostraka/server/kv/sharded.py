@@ -57,7 +57,7 @@ class ShardedKV(KeyspaceKV):
         self._points: Final = ReadBatches(self._answer_points)
 
     def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result]:
-        rpc.writes = True
+        rpc.begin_write()
         if "ostraka-client" in rpc.call.head.metadata:
             return _write_in_session(rpc, command)
         return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
@@ -86,7 +86,7 @@ class ShardedKV(KeyspaceKV):
         def begin(version: int) -> Work[CompactDone | Failure]:
             return permitted_before(coordinator.ledger, version, coordinator.compact(revision))
 
-        rpc.writes = True
+        rpc.begin_write()
         return coordinate(rpc, lambda: Compact(revision), begin, response_of)
 
     def read(self, rpc: Rpc, read: Read) -> Steps[Result] | None:

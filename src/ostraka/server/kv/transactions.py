@@ -119,7 +119,8 @@ class Transactions:
             size = sum([len(each.key) + len(bytes_of(each.value)) for each in puts])
             if puts and self.member.lacks_space(rpc.call, size, rpc.keyspace):
                 return NO_SPACE
-        rpc.writes = True
+        if ask.writes:
+            rpc.begin_write()
         return _commit_sharded(rpc, ask)
 
     def reserve(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
@@ -133,6 +134,7 @@ class Transactions:
             return self._default.reserve(rpc, command)
         if ask.without_locks and rpc.sharded.version() < VERSION_12:
             return reserve_response(packer_of(rpc), reservation=0)
+        rpc.begin_write()
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Reservation]:

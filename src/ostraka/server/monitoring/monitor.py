@@ -60,6 +60,7 @@ class Monitor:
         self._host.timeline.observers.append(self._keep)
         self._host.timeline.record("process", f"{name} has started with Ostraka {__version__}")
         self._member.group.on_role_changed += [self._peers.check_connections, self._changes.check_leader]
+        self._member.fence.on_confirmed.append(lambda: self._peers.send(Report(own_health(self._member))))
         self._tick()
 
     def report_stop(self, reason: str) -> None:

@@ -24,6 +24,9 @@ def own_health(member: Member) -> Health:
         alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms})),
         replicas=len(replicas),
         leaderships=sum(each.role == "leader" for each in replicas),
+        max_request_bytes=member.max_request_bytes,
+        max_txn_ops=member.max_txn_ops,
+        fenced_by=tuple([f"{each:x}" for each in member.fence.confirmed]),
     )
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from google.protobuf.message import DecodeError
 
+from ostraka.database.error_messages import CORRUPT
 from ostraka.errors import (
     FutureRevision,
     NotLeader,
@@ -104,6 +105,12 @@ class Rpc:
         most = max(self.member.max_request_bytes - reserve, 0)
         if self.size > most:
             raise CallRefused(TOO_LARGE, f"a request of {self.size} bytes, where at most {most} are allowed")
+
+    def begin_write(self) -> None:
+        """Begin to change a sharded keyspace or a bucket. Raises CallRefused: see `write_fence`."""
+        if self.member.fence.alarms:
+            raise CallRefused((CORRUPT.code, CORRUPT.message))
+        self.writes = True
 
     def propose(self, request: Request, answer: Answer) -> None:
         """Propose the caller's request in the default group."""

@@ -20,6 +20,7 @@ from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, Call, PendingCall, 
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
+from ostraka.server.rpc.write_fence import WriteFence
 from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
@@ -90,6 +91,7 @@ class Member:
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
         self.pending_calls: Final[dict[PendingCall, Instant]] = {}  # Calls with their deadlines, the earliest first.
+        self.fence: Final = WriteFence(host, group, self.pending_calls)
         self.start_backup = start_backup  # None: the data is only in memory.
         self.keyspaces = keyspaces  # The sharded keyspaces, if this cluster can have any.
         self.buckets = buckets  # None: this member can't have any.

@@ -209,7 +209,8 @@ class Buckets:
             yield from self._check_permission_again(method, rpc, ask)
         if rpc.size > most and _content_size(method, ask) > most:
             return TOO_LARGE
-        rpc.writes = method == "Change"
+        if method == "Change":
+            rpc.begin_write()
         if rpc.writes and _needs_space(ask.operation) and member.buckets_lack_space(rpc.call, rpc.size):
             raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
         try:

@@ -7,7 +7,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
-from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.keyspaces import replicas_error
 from ostraka.database.commands import (
     VERSION_11,
@@ -168,7 +167,7 @@ class Keyspaces:
             return done if isinstance(done, Failure) else member.packer.header(0)
         while (keyspace := find_keyspace(member, ask.name)) == OPENING:
             yield Pause(OPENING_CHECK_INTERVAL)
-        if any(kind == AlarmKind.CORRUPT for kind, _ in member.read(ReadStatus()).alarms):
+        if member.fence.alarms:
             return CORRUPT  # It could be closed, but not deleted.
         if isinstance(keyspace, tuple):
             return keyspace
@@ -212,7 +211,9 @@ class Keyspaces:
         keyspace = find_keyspace(self.member, ask.name)
         if isinstance(keyspace, tuple):
             return keyspace
-        rpc.keyspace, rpc.writes = keyspace, pack is not _description
+        rpc.keyspace = keyspace
+        if pack is not _description:
+            rpc.begin_write()
         done = yield Coordinate(work_of(keyspace.coordinator, ask))
         return done if isinstance(done, Failure) else pack(keyspace, rpc, done)
 

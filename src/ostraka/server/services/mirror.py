@@ -10,7 +10,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
 from ostraka.database.commands import VERSION_12, Failure, MirrorStep, ReadStatus
-from ostraka.database.mirror.actions import Phase, ReadMirror
+from ostraka.database.mirror.actions import Phase, ReadCoverage, ReadMirror
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, wait_for_version
 from ostraka.server.rpc.member import Member
@@ -45,9 +45,10 @@ class Mirror:
         methods.unary(MIRROR_STEP, self.step)
 
     def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """Read the state. Any user may, so it has no key."""
+        """Read the state. Any user may, so it has no key, and names keyspaces and buckets only to root."""
         yield ReadIndex()
-        return self._pack(last_key=b"")
+        access = self.member.access
+        return self._pack(b"", hides_names=access.enabled and access.root_refusal(rpc.call) is not None)
 
     def step(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Execute a step of a copier."""
@@ -71,9 +72,14 @@ class Mirror:
     def _is_too_early(self) -> bool:
         return bool(self.member.read(ReadStatus()).cluster_version < VERSION_12)
 
-    def _pack(self, last_key: bytes) -> bytes:
+    def _pack(self, last_key: bytes, hides_names: bool = False) -> bytes:
         overview = self.member.read(ReadStatus())
         fields = msgspec.structs.asdict(self.member.read(ReadMirror())) | {"last_key": last_key}
         del fields["stored_bytes"], fields["restores"]
-        status = etcd.MirrorStatus(compact_revision=overview.compact_revision, **fields)
+        fields |= msgspec.structs.asdict(self.member.read(ReadCoverage()))
+        if hides_names and fields["not_copied"]:
+            fields["not_copied"] = ["data that only root may list"]
+        status = etcd.MirrorStatus(
+            command_version=overview.cluster_version, compact_revision=overview.compact_revision, **fields
+        )
         return self.member.packer.header(overview.revision) + bytes(status.SerializeToString())

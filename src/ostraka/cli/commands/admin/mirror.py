@@ -63,8 +63,11 @@ def switch(arguments: Sequence[str]) -> int:
         metavar="SECONDS",
         help="time without writes after which the switch is undone; default: 5",
     )
+    parser.add_argument(
+        "--force", action="store_true", help="switch although the mirror lacks data, or would refuse some requests"
+    )
     options = parser.parse_args(arguments)
-    return _run_copier(parser, options, lambda copier: Switchover(copier, options.max_pause).run())
+    return _run_copier(parser, options, lambda copier: Switchover(copier, options.max_pause, options.force).run())
 
 
 def status(arguments: Sequence[str]) -> int:
@@ -172,7 +175,8 @@ def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) 
         return INTERRUPTED
     facts = _facts(reply)
     columns = [name.replace("_", " ").upper() for name in facts]
-    print_as(options.output, [_line(reply)], columns, [list(facts.values())], facts)
+    row = facts | {"not_copied": ", ".join(reply.not_copied)}
+    print_as(options.output, [_line(reply)], columns, [list(row.values())], facts)
     return DONE
 
 
@@ -191,13 +195,16 @@ def _facts(reply: Any) -> dict[str, Any]:
         "revision": reply.header.revision,
         "revisions_behind": max(reply.source_revision - reply.header.revision, 0),
         "lag_seconds": round(max(time.time() - reply.complete_at / 1000, 0), 1) if has_lag else None,
+        "not_copied": list(reply.not_copied),
     }
 
 
 def _line(reply: Any) -> str:
     facts = _facts(reply)
-    lag = "" if facts["lag_seconds"] is None else f"; it has all changes that are older than {facts['lag_seconds']} s"
-    return _PHASES[reply.phase].format(**facts) + lag
+    line, lag = _PHASES[reply.phase].format(**facts), facts["lag_seconds"]
+    if lag is not None:
+        line += f"; it has the default keyspace's changes that are older than {lag} s"
+    return f"{line}. It lacks {', '.join(reply.not_copied)}" if reply.not_copied else line
 
 
 def _report(line: str) -> None:

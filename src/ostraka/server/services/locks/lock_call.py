@@ -11,6 +11,7 @@ from ostraka.database.commands import (
     Failure,
     LeaseId,
 )
+from ostraka.database.error_messages import CORRUPT
 from ostraka.errors import OstrakaError
 from ostraka.server.kv.sharded import packer_of
 from ostraka.server.rpc.calls import Rpc
@@ -21,7 +22,7 @@ from ostraka.server.services.watch.sharded import KeyspaceWatches
 from ostraka.translation.locks import (
     FENCING_TOKEN,
 )
-from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, TOO_MANY_REQUESTS
+from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS
 from ostraka.transport.http2.errors import Status
 
 RELEASE_BYTES: Final = 64
@@ -50,6 +51,8 @@ class LockCall:
         keyspace = self._rpc.keyspace
         if keyspace is not None and self._rpc.member.lacks_space(self.call, self._rpc.size, keyspace):
             raise CallRefused((Status.UNKNOWN, NO_SPACE[1]))
+        if self._is_fenced():
+            raise CallRefused((Status.UNKNOWN, CORRUPT.message))
         if not self._queue.reserve(self.call, len(name) + len(value)):
             raise CallRefused(TOO_MANY_REQUESTS)
         place = self._queue, name, lease, value, self._settled, user, self.call.guarded
@@ -61,6 +64,9 @@ class LockCall:
         self.waiter.begin()
         if self.call.inbox is not None:
             self.call.inbox.answered()  # The caller may wait for long. Other large requests must not wait with it.
+
+    def _is_fenced(self) -> bool:
+        return self._rpc.keyspace is not None and bool(self._rpc.member.fence.alarms)
 
     def stop(self) -> None:
         """Refuse the call, since this member is about to stop."""
@@ -78,7 +84,9 @@ class LockCall:
     def _settled(self, result: Failure | OstrakaError | None) -> None:
         del self._queue.calls[self]
         self._queue.release(self.call)
-        if result is None:
+        if result is None and self._is_fenced():  # The fence can't wait for these calls, since they have no timeout.
+            self._rpc.refuse(TIMED_OUT, "the alarm CORRUPT was raised meanwhile: the key stays until its lease ends")
+        elif result is None:
             self._rpc.tally.handled[Status.OK] += 1
             self.call.send(self._pack(packer_of(self._rpc), self.waiter))
             self.call.finish(trailers=((FENCING_TOKEN, str(self.waiter.token)),))

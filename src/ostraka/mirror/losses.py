@@ -1,0 +1,87 @@
+"""The losses of a switch: data that stays in the source, and requests that only the source accepts.
+
+Evidence: tests/mirror/test_losses.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.errors import Refused
+from ostraka.mirror import snapshots
+from ostraka.mirror.clusters import OBJECTS
+from ostraka.mirror.copier import Copier
+
+MAX_SHOWN_KEY_BYTES: Final = 100
+MAX_PROBED_OPERATIONS: Final = 100_000  # A higher limit of the mirror is not compared with the source's.
+MAX_PROBED_BYTES: Final = 32 << 20  # The same for the size of requests.
+
+# The defaults of the flags, for a mirror whose release does not report its limits.
+_DEFAULT_REQUEST_BYTES: Final = 3 << 19
+_DEFAULT_TXN_OPS: Final = 128
+
+
+class Losses:
+    """Collects the losses during one attempt to switch. All coroutines raise OstrakaError."""
+
+    def __init__(self, copier: Copier, force: bool) -> None:
+        """`force`: losses are warnings, and don't prevent the switch."""
+        self._copier: Final = copier
+        self._force: Final = force
+        self._max_request_bytes = _DEFAULT_REQUEST_BYTES
+        self._too_large: Final[dict[bytes, int]] = {}  # The size of the put of each key that the mirror would refuse.
+        self._found_at_start: Final[list[str]] = []
+        self._reported: Final[set[str]] = set()
+
+    async def begin(self) -> None:
+        """Make the checks that are too slow for the pause."""
+        source = self._copier.source
+        nodes = [each.health for each in await self._copier.target.nodes() if each.health and each.health.max_txn_ops]
+        self._max_request_bytes = min([each.max_request_bytes for each in nodes], default=_DEFAULT_REQUEST_BYTES)
+        operations = min([each.max_txn_ops for each in nodes], default=_DEFAULT_TXN_OPS)
+        if operations < MAX_PROBED_OPERATIONS and await source.accepts_operations(operations + 1):
+            self._found_at_start.append(
+                f"only the source accepts transactions with over {operations} operations: raise the mirror's "
+                "--max-txn-ops"
+            )
+        if self._max_request_bytes < MAX_PROBED_BYTES and await source.has_request_limit_above(self._max_request_bytes):
+            self._copier.report(
+                f"warning: only the source accepts requests of over {self._max_request_bytes} bytes: if clients send "
+                "any, raise the mirror's --max-request-bytes"
+            )
+        if await source.has_objects() is None and (await snapshots.download(source)).has_objects():
+            self._found_at_start.append(_left_behind([OBJECTS]))
+
+    def measure(self, pairs: Iterable[Any], changed: Iterable[bytes] = ()) -> None:
+        """Note the pairs that could not be put again. `changed`: the keys whose earlier pairs no longer count."""
+        for key in changed:
+            self._too_large.pop(key, None)
+        for pair in pairs:
+            size = etcd.PutRequest(key=pair.key, value=pair.value, lease=pair.lease).ByteSize()
+            if size > self._max_request_bytes:
+                self._too_large[pair.key] = size
+
+    async def check(self) -> None:
+        """Raise Refused with all losses so far, unless the switch is forced."""
+        found = [*self._found_at_start]
+        if parts := await self._copier.source.not_copied():
+            found.append(_left_behind(parts))
+        if self._too_large:
+            key, size = max(self._too_large.items(), key=lambda each: each[1])
+            found.append(
+                f"the mirror would refuse to put {len(self._too_large):,} of its keys again, such as "
+                f"{key[:MAX_SHOWN_KEY_BYTES]!r}: raise its --max-request-bytes from {self._max_request_bytes} to over "
+                f"{size}"
+            )
+        if found and not self._force:
+            raise Refused(f"{'; '.join(found)}. To switch in spite of this, add --force")
+        for loss in found:
+            if loss not in self._reported:
+                self._reported.add(loss)
+                self._copier.report(f"warning: {loss}")
+
+
+def _left_behind(parts: list[str]) -> str:
+    return f"the mirror lacks {', '.join(parts)}: after a switch, save this data before you shut the source down"

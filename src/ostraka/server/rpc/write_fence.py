@@ -1,0 +1,65 @@
+"""The alarm CORRUPT for sharded keyspaces and buckets, whose writes don't pass through the default group.
+
+Each node refuses these writes once it knows the alarm. A node that is cut off does not know it, and a restarted one may
+have lost it. So `ostraka mirror switch` waits until every node has confirmed the alarm.
+
+Evidence: tests/server/test_write_fence.py, tests/mirror/test_losses.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import Final
+
+from ostraka.database.cluster.alarms import corrupt_members
+from ostraka.database.commands import ReadStatus, SetAlarm
+from ostraka.model.ids import MILLISECOND, Duration, NodeId
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.server.rpc.calls import PendingCall
+
+CHECK_INTERVAL: Final[Duration] = 10 * MILLISECOND  # Time between two checks if the earlier writes have ended.
+
+
+class WriteFence:
+    """The alarms CORRUPT on one node, by their member ids."""
+
+    def __init__(self, host: Host, group: Group, pending_calls: Collection[PendingCall]) -> None:
+        self.alarms: tuple[NodeId, ...] = ()  # While there are any, this node begins no write.
+        self.confirmed: tuple[NodeId, ...] = ()  # The same, once they are durable and all earlier writes have ended.
+        self.on_confirmed: Final[list[Callable[[], None]]] = []
+        self._host: Final = host
+        self._group: Final = group
+        self._pending_calls: Final = pending_calls
+        group.notice_observers.append(self._applied)
+        group.on_installed.append(self._read_alarms)
+        self._read_alarms()
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        if outcome.members_changed or any(isinstance(each, SetAlarm) for each in outcome.notices):
+            self._read_alarms()
+
+    def _read_alarms(self) -> None:
+        alarms = corrupt_members(self._group.query(ReadStatus()))
+        if alarms != self.alarms:
+            self.alarms, self.confirmed = alarms, ()
+            earlier = [each for each in self._pending_calls if each.rpc.writes]
+            self._host.clock.call_soon(partial(self._flush_after, earlier, alarms))
+
+    def _flush_after(self, earlier: list[PendingCall], alarms: tuple[NodeId, ...]) -> None:
+        host = self._host
+        if host.stopped:
+            return
+        if any(each in self._pending_calls for each in earlier):
+            host.clock.call_at(host.clock.now() + CHECK_INTERVAL, partial(self._flush_after, earlier, alarms))
+        else:
+            host.attempt(partial(host.flusher.flush, partial(self._confirm, alarms)))
+
+    def _confirm(self, alarms: tuple[NodeId, ...]) -> None:
+        if alarms is self.alarms:  # Equal ones may have been cleared, and raised again.
+            self.confirmed = alarms
+            for tell in self.on_confirmed:
+                tell()

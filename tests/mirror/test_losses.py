@@ -28,8 +28,8 @@ async def run(cluster, line):
 
 async def test_later_keyspaces_and_buckets_are_named_need_force_and_are_stopped_on_each_node(tmp_path, capsys):
     async def write():
-        async with AsyncClient([node.endpoint]) as client:
-            writes = client.keyspace("orders").put("k", "v"), client.bucket("likes").counter("k").increment()
+        async with AsyncClient([node.endpoint]) as client, AsyncClient([node.endpoint], keyspace="orders") as orders:
+            writes = orders.put("k", "v"), client.bucket("likes").counter("k").add(1)
             return await asyncio.gather(*writes, return_exceptions=True)
 
     async with Site(tmp_path, SERVE) as site:
@@ -101,7 +101,7 @@ async def test_changes_are_watched_without_fragments_or_read_from_a_snapshot(tmp
         copier = site.copier()
         await copier.source.read_revision()
         # etcd's fragments would fit into this, but its one response with all five revisions does not.
-        copier.source.calls.endpoints.each[0].channel.connection.largest_message = 1_000_000
+        copier.source.calls.endpoints.each[0].channel.http2.largest_message = 1_000_000
         site.lines.clear()
         site.push_async_callback(stop, follower := asyncio.create_task(copier.follow()))
         for value in "12":

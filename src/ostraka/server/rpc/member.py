@@ -45,6 +45,7 @@ class Member:
     """One member of the cluster, which serves the default keyspace."""
 
     is_stopping = False  # True once `stop` was called.
+    has_leader = True  # False if none was known for `leader_timeout`.
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
@@ -108,7 +109,6 @@ class Member:
         self._packer = Packer(self.cluster_id, self.id, self.term)
         self._leader_required: Final[dict[Call, Callable[[Refusal], None]]] = {}
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
-        self.has_leader = True  # False if none was known for `leader_timeout`.
         self.large_requests: Final = LargeRequests(self)
 
     @property

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import multiprocessing
 import socket
 import subprocess
 import sys
@@ -13,7 +12,7 @@ import sys
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, Client
+from ostraka.client import AsyncClient
 from ostraka.client.connections import channel
 from ostraka.client.connections.endpoints import parse_endpoint
 from ostraka.errors import FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Overloaded, Unavailable
@@ -320,25 +319,6 @@ async def test_a_client_works_in_one_event_loop_only() -> None:
         await client.put("k")
         with pytest.raises(NotExecuted, match="another event loop"):
             await asyncio.to_thread(asyncio.run, client.put("k"))
-
-
-def _put_in_child(client: Client, errors) -> None:
-    try:
-        client.put("k")
-    except NotExecuted as error:
-        errors.send(str(error))
-
-
-def test_use_after_a_fork_is_refused(tmp_path) -> None:
-    with Client(["127.0.0.1:1"]) as client:
-        with pytest.raises(Unavailable):
-            client.put("k")
-        receiver, sender = multiprocessing.Pipe(duplex=False)
-        child = multiprocessing.get_context("fork").Process(target=_put_in_child, args=(client, sender))
-        child.start()
-        assert receiver.poll(20) and "create it after the fork" in receiver.recv()
-        child.join(20)
-        assert child.exitcode == 0
 
 
 async def test_an_unclosed_client_causes_a_resource_warning() -> None:

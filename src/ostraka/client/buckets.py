@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple, Self, TypeVar
 
 from ostraka.api import etcd
+from ostraka.client.connections import forks
 from ostraka.client.connections.calls import (
     BUCKET_CHANGE,
     FIRST_RETRY_PAUSE,
@@ -54,6 +55,12 @@ class BucketSession:
 
     token: bytes = b""
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._turn = asyncio.Lock()
 
 
 class Quorums(NamedTuple):

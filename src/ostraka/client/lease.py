@@ -19,6 +19,7 @@ from collections.abc import Callable
 from typing import Final, Self
 
 from ostraka.api import etcd
+from ostraka.client.connections import forks
 from ostraka.client.connections.calls import KEEP_ALIVE, Calls, secrets
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.errors import LeaseExists, LeaseNotFound, NoSpace, NotOwner, OstrakaError, OutcomeUnknown, TimedOut
@@ -50,7 +51,13 @@ class AsyncLoss:
         self.expires = float("inf")  # The time of the loss by `clock`; each renewal extends it.
         self._cause: Final = cause
         self._reason = ""
-        self._event: Final = asyncio.Event()
+        self._event = asyncio.Event()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._event = asyncio.Event()
+        if self._reason:
+            self._event.set()
 
     @property
     def reason(self) -> str:
@@ -119,7 +126,7 @@ class AsyncLease:
         """`number`: the id of an existing lease, which another client renews."""
         check_ttl(ttl)
         # The client chooses the id, so that a repeated request grants only one lease.
-        self.id: Final = number or secrets.getrandbits(62) + 1
+        self.id = number or secrets.getrandbits(62) + 1
         self.ttl = ttl  # Seconds; the server may change it when it grants the lease.
         self.lost = AsyncLoss()
         # Locks of the same name have the same key with this lease. For each key: its users, the owner first.
@@ -128,6 +135,16 @@ class AsyncLease:
         self._calls: Final = calls
         self._renewed = 0.0  # The time when the last successful renewal was sent, by `clock`.
         self._renewing: asyncio.Task[None] | None = None
+        self._is_inherited = False  # True in a fork of the process that has granted it.
+        if not number:
+            forks.register(self)
+
+    def _after_fork(self) -> None:
+        if self._renewing is None:
+            self.id = secrets.getrandbits(62) + 1
+        else:
+            self._is_inherited = True
+            self.lost.set(forks.INHERITED)
 
     async def __aenter__(self) -> Self:
         if self._renewing is not None:
@@ -152,6 +169,8 @@ class AsyncLease:
 
     async def revoke(self, timeout: float | None = None) -> None:
         """End the lease and delete its keys, in one revision. If it has already ended, there is no error."""
+        if self._is_inherited:
+            return
         self.lost.set("it was revoked by its owner")
         if self._renewing is not None:
             self._renewing.cancel()
@@ -161,6 +180,8 @@ class AsyncLease:
 
     def _queue_for(self, key: bytes) -> asyncio.Event:
         """Queue for the use of a key. The event is set when all earlier users have called `_pass_on`."""
+        if self._is_inherited:  # The parent's lock would have the same key.
+            raise NotOwner(f"this lease can't be used, because {forks.INHERITED}: create a new one")
         users = self._key_users.setdefault(key, [])
         users.append(asyncio.Event())
         users[0].set()

@@ -25,6 +25,7 @@ from typing import Any, Final, Self
 import msgspec
 
 from ostraka.client import results
+from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect, is_about_one_attempt, is_retryable, is_temporary
 from ostraka.client.kv import RANGE, TXN
@@ -118,6 +119,10 @@ class AsyncQueuedKey:
         self._turn: asyncio.Event | None = None  # With a shared lease: set when no other lock has the same key.
         self._enqueuing: asyncio.Task[None] | None = None
         self._loss_watch: asyncio.Task[None] | None = None
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._lease = self._turn = self._enqueuing = self._loss_watch = None
 
     @property
     def prefix(self) -> bytes:
@@ -376,7 +381,13 @@ class AsyncLock(AsyncQueuedKey):
     """
 
     def __init__(self, calls: Calls, name: Key, ttl: int, lease: AsyncLease | None, value: Key = b"") -> None:
-        super().__init__(calls, name, ttl, lease, value or f"{gethostname()}, process {getpid()}")
+        super().__init__(calls, name, ttl, lease, value)
+        self._names_process: Final = not value
+
+    async def _enqueue(self) -> None:
+        if self._names_process:  # The lock may have been created before a fork.
+            self._value = as_bytes(f"{gethostname()}, process {getpid()}")
+        await super()._enqueue()
 
     async def acquire(self, timeout: float | None = None) -> None:
         """Wait for the lock, and acquire it. Raises TimeoutError after `timeout` seconds; None: that of the lock.

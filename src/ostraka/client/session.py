@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import Any, Final, Self
 
 from ostraka.api import etcd
+from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls, secrets
 from ostraka.client.kv import AsyncKV
 from ostraka.client.levels import Level
@@ -72,7 +73,12 @@ class AsyncSession(AsyncKV):
         self._level: Final = level or Level()
         self._newest: SessionToken | None = SessionToken.parse(token) if token else None
         self._session: ClusterSession | None = None
-        self._registering: Final = asyncio.Lock()
+        self._registering = asyncio.Lock()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        # With the same session, the cluster would take the writes of one process for repetitions of the other's.
+        self._session, self._registering = None, asyncio.Lock()
 
     @property
     def token(self) -> str:

@@ -15,6 +15,8 @@ import concurrent.futures
 import contextlib
 import contextvars
 import os
+import selectors
+import sys
 import threading
 import weakref
 from collections import deque
@@ -22,7 +24,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
-from ostraka.client.connections.calls import forked
+from ostraka.client.connections import forks
 from ostraka.errors import NotExecuted
 
 Arguments = ParamSpec("Arguments")
@@ -45,13 +47,13 @@ def blocking(
 class LoopThread:
     """A thread with an event loop, for all clients of the process. It ends when the last client is closed."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "ostraka-client") -> None:
         started: concurrent.futures.Future[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = (
             concurrent.futures.Future()
         )
         self._jobs: Final[deque[_Job]] = deque()
         self._woken = False  # True if the loop will start the jobs.
-        thread = threading.Thread(target=self._run, args=(started,), name="ostraka-client", daemon=True)
+        thread = threading.Thread(target=self._run, args=(started,), name=name, daemon=True)
         thread.start()
         self.process: Final = os.getpid()
         self.users = 0  # The number of clients.
@@ -61,7 +63,7 @@ class LoopThread:
     def leave(self) -> None:
         """Remove one client. The thread ends after the last one."""
         global _current
-        with _lock:
+        with _lock():
             self.users -= 1
             if self.users or os.getpid() != self.process:  # After a fork, the thread does not exist in the child.
                 return
@@ -74,7 +76,10 @@ class LoopThread:
         """Run a coroutine in the loop, and return its result. An interrupt cancels it."""
         if os.getpid() != self.process:
             coroutine.close()
-            raise forked(self.process)
+            raise NotExecuted(f"this object can't be used, because {forks.INHERITED}: create it after the fork")
+        if threading.get_ident() == self._thread.ident:
+            coroutine.close()
+            raise RuntimeError("a blocking call in the clients' own thread would never end: use an ordinary function")
         job = _Job(coroutine)
         self._jobs.append(job)
         try:
@@ -114,11 +119,33 @@ class LoopThread:
                 self._jobs.popleft().refuse()
 
     def _run(self, started: concurrent.futures.Future[tuple[asyncio.AbstractEventLoop, asyncio.Event]]) -> None:
-        with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(_selector())) as runner:
             stopping = asyncio.Event()
             started.set_result((runner.get_loop(), stopping))
-            runner.run(_until(stopping))
+            while not stopping.is_set():
+                with contextlib.suppress(SystemExit, KeyboardInterrupt):  # They end only the task that raises them.
+                    runner.run(_until(stopping))
         self._refuse_jobs()
+
+
+def uses_greenlets() -> bool:
+    """True if gevent has replaced threads by greenlets."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def _selector() -> selectors.BaseSelector:
+    """The selector of a new loop. A greenlet survives a fork, and must not read the parent's replies in the child."""
+    process = os.getpid()
+
+    class StoppedByFork(selectors.DefaultSelector):
+        def select(self, timeout: float | None = None) -> Any:
+            events = super().select(timeout)
+            if os.getpid() != process:
+                threading.Event().wait()
+            return events
+
+    return StoppedByFork() if uses_greenlets() else selectors.DefaultSelector()
 
 
 class _Job:
@@ -162,36 +189,52 @@ async def _until(stopping: asyncio.Event) -> None:
     await stopping.wait()
 
 
-_lock = threading.RLock()  # Reentrant, since a garbage collection may close a client at any moment.
+_locks: Final[dict[int, threading.RLock]] = {}
 _current: LoopThread | None = None
+
+
+def _lock() -> threading.RLock:
+    """The lock of this process. It is reentrant, since a garbage collection may close a client at any moment.
+
+    A child needs a new one: another thread may have held the lock at the fork. It is created at its first use, because
+    gunicorn applies gevent's patches after the fork.
+    """
+    return _locks.setdefault(os.getpid(), threading.RLock())
 
 
 def loop_thread() -> LoopThread:
     """Get the `LoopThread` of this process, and count one more client. The client must call `leave` at its end."""
     global _current
-    with _lock:
+    with _lock():
         if _current is None or _current.process != os.getpid():
             _current = LoopThread()
         _current.users += 1
         return _current
 
 
-def _after_fork() -> None:
-    global _lock
-    _lock = threading.RLock()  # Another thread may have held the lock at the fork.
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
-
-
 class ThreadShare:
     """One client's use of the thread. It ends with `leave`, or when the client and all its objects are unreferenced."""
 
     def __init__(self) -> None:
-        thread = loop_thread()
-        self.wait: Final = thread.wait
-        self.leave: Final = weakref.finalize(self, thread.leave)
+        self._join()
+        forks.register(self)
+
+    def _join(self) -> None:
+        self._thread = loop_thread()
+        self.leave = weakref.finalize(self, self._thread.leave)
+        self._is_inherited = False
+
+    def _after_fork(self) -> None:
+        self._is_inherited = self.leave.alive  # A child that makes no call needs no thread.
+
+    def wait(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        """See `LoopThread.wait`."""
+        forks.reset_if_forked()
+        if self._is_inherited:
+            with _lock():
+                if self._is_inherited:
+                    self._join()
+        return self._thread.wait(coroutine)
 
 
 class BlockingWrapper(Generic[Original]):

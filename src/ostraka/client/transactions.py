@@ -20,6 +20,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Sel
 
 from ostraka.api import etcd
 from ostraka.client import outside_writes
+from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV
 from ostraka.client.lease import check_ttl
@@ -136,8 +137,12 @@ class CommitSessions:
         self._calls: Final = calls
         self._unreserved: Final = AsyncSession(calls)
         self._reserved: Final = AsyncSession(calls)
-        self.slots: Final = ReservationSlots()
+        self.slots = ReservationSlots()
         self.hot_keys: Final[set[bytes]] = set()  # They had been changed when their last reservation was granted.
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self.slots = ReservationSlots()
 
     async def commit(self, request: Any) -> Any:
         """Send a `CommitRequest` until its outcome is known."""
@@ -192,6 +197,10 @@ class AsyncTransaction(AsyncBasicKV):
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
         self.revision = 0
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._open, self._reservation = False, 0  # Only the parent commits it.
 
     async def __aenter__(self) -> Self:
         if self._open is not None:
@@ -207,6 +216,8 @@ class AsyncTransaction(AsyncBasicKV):
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         """Commit, unless the block has raised an exception."""
+        if kind is None:
+            self._check_open()
         self._open = keeps_reservation = False
         try:
             await self._end(kind)
@@ -513,7 +524,7 @@ class AsyncTransaction(AsyncBasicKV):
 
     def _check_open(self) -> None:
         if not self._open:
-            raise NotExecuted("a transaction can only be used within its own `with` or `async with`")
+            raise NotExecuted("a transaction can only be used within its own `with` or `async with`, and process")
 
 
 def _sum(key: bytes, value: bytes | None, amount: int) -> bytes:

@@ -24,6 +24,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.client import results
+from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls, StreamCall
 from ostraka.client.connections.login import Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_retryable, refusal_of
@@ -127,6 +128,10 @@ class AsyncWatch(Generic[Item]):
         self._beginning: asyncio.Task[None] | None = None
         self._closed = False
         self._tokens: Final = Tokens(calls, WATCH)
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._stream = self._beginning = None  # The watch continues as after a lost connection.
 
     @property
     def closed(self) -> bool:

@@ -154,6 +154,8 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
 
     async def leave(self) -> None:
         """Wait until all clients have left. Raises TimeoutError; after any error, this client has left."""
+        if self._lease is None:  # After a fork, the key is that of the parent.
+            return
         try:
             with after_effect(f"this client has left {self.name!r}, but others may still be there"):
                 async with time_limit(self._timeout, self.name):

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from ostraka.client import Client, blocking
 from ostraka.client.blocking import Held, QueuedKey
+from ostraka.client.connections import forks
 from ostraka.client.operations import Key, Put, ValueData
 from ostraka.client.threads import BlockingContext, BlockingWrapper
 from ostraka.client.threads import blocking as as_blocking
@@ -206,7 +207,19 @@ class Mirror(Held[AnyMirror], BlockingContext[AnyMirror]):
     @property
     def revision(self) -> int:
         """The revision of the last change that the copy contains."""
-        return self._wrapped.revision
+        return self._current().revision
+
+    @property
+    def lost(self) -> blocking.Loss:
+        """The end of the updates."""
+        return blocking.Loss(self._current().lost, self._thread)
+
+    def _current(self) -> AnyMirror:
+        """The copy. After a fork, its first use starts the updates in this process."""
+        forks.reset_if_forked()
+        if self._wrapped._is_inherited:
+            self._thread.wait(self._wrapped._follow_in_child())
+        return self._wrapped
 
 
 class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str]):
@@ -221,13 +234,13 @@ class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str])
         super().__init__(settings, client._thread)
 
     def __getitem__(self, name: str) -> str:
-        return self._wrapped[name]
+        return self._current()[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._wrapped)
+        return iter(self._current())
 
     def __len__(self) -> int:
-        return len(self._wrapped)
+        return len(self._current())
 
 
 class Registration(QueuedKey[registry.AsyncRegistration], BlockingContext[registry.AsyncRegistration]):
@@ -252,7 +265,7 @@ class Registry(Mirror[registry.AsyncRegistry]):
 
     def instances(self) -> list[registry.Instance]:
         """The instances, the oldest first."""
-        return self._wrapped.instances()
+        return self._current().instances()
 
 
 def in_thread(callback: OnChange) -> mirror.OnChange:

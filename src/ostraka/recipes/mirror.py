@@ -9,6 +9,7 @@ Evidence: tests/client/test_recipes.py, tests/simulation/test_recipes.py.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
@@ -17,6 +18,7 @@ from typing import Final, Self
 import msgspec
 
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue
+from ostraka.client.connections import forks
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
@@ -58,14 +60,37 @@ class AsyncMirror:
         self._on_change: Final = on_change
         self._timeout: Final = timeout
         self._following: asyncio.Task[None] | None = None
+        self._is_inherited = False  # True after a fork, until this process updates its copy.
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        if self._following is not None and not self.lost.is_set():
+            self._is_inherited = True
+            self.lost.set(forks.INHERITED)
+        self._following = None
+
+    async def _follow_in_child(self) -> None:
+        """Update the copy after a fork, and follow its changes. In an outage, the watch catches up later."""
+        found = self.pairs, self.revision
+        with contextlib.suppress(OstrakaError):
+            found = await self._read()
+        if self._is_inherited and not self._client._calls.endpoints.closed:  # Another thread may have been faster.
+            self._is_inherited, self.lost = False, AsyncLoss()
+            try:
+                self.revision = await self._replace(*found)
+            finally:
+                self._following = self._client._calls.in_background(self._follow())
 
     async def __aenter__(self) -> Self:
         async with time_limit(self._timeout, self.prefix):
             self.pairs, self.revision = await self._read()
+        if self._is_inherited:
+            self._is_inherited, self.lost = False, AsyncLoss()
         self._following = self._client._calls.in_background(self._follow())
         return self
 
     async def __aexit__(self, *exception: object) -> None:
+        self._is_inherited = False
         if self._following is not None:
             self._following.cancel()
             await asyncio.wait([self._following])
@@ -115,11 +140,10 @@ class AsyncMirror:
                     return
                 except EventsLost as error:
                     log.warning("changes of %r are unknown: %s", self.prefix, error)
-                    read_at = await self._read_again()
+                    read_at = await self._replace(*await self._read())
 
-    async def _read_again(self) -> int:
-        """Read all pairs, report the differences, and return the revision."""
-        pairs, revision = await self._read()
+    async def _replace(self, pairs: dict[bytes, KeyValue], revision: int) -> int:
+        """Change the copy to a result of `_read`, report the differences, and return the revision."""
         for key in sorted(self.pairs.keys() | pairs.keys()):
             if self.pairs.get(key) != pairs.get(key):
                 await self._change(key, pairs.get(key), revision, after_gap=True)

@@ -35,6 +35,7 @@ from ostraka.client import (
     Transaction,
     Txn,
 )
+from ostraka.client.connections import forks
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.locks import (
     _range,
@@ -104,8 +105,12 @@ class AsyncQueue:
         self._timeout: Final = timeout
         self._worker: QueueWorker | None = None
         self._closings = 0  # The number of calls of `close`. A take that has begun before one of them ends.
-        self._unclaimed: Final[dict[bytes, TakenItem]] = {}  # Items in the queue that this object must skip, by key.
-        self._taking: Final = asyncio.Lock()  # One task at a time takes an item.
+        self._unclaimed: dict[bytes, TakenItem] = {}  # Items in the queue that this object must skip, by key.
+        self._taking = asyncio.Lock()  # One task at a time takes an item.
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._worker, self._unclaimed, self._taking = None, {}, asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         return self
@@ -267,6 +272,11 @@ class AsyncItem:
         self._queue: Final = queue
         self._taken: TakenItem | None = None
         self._transaction: AsyncTransaction | None = None  # The item is done if this transaction commits.
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        if self._taken is not None:
+            self._end(forks.INHERITED)
 
     async def __aenter__(self) -> Self:
         await self.wait()

@@ -44,6 +44,10 @@ class AsyncRegistration(AsyncQueuedKey):
 
     _keeping: asyncio.Task[None] | None = None
 
+    def _after_fork(self) -> None:
+        super()._after_fork()
+        self._keeping = None
+
     async def __aenter__(self) -> AsyncRegistration:
         await self._acquire()
         self._keeping = self._calls.in_background(self._keep())

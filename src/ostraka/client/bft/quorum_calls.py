@@ -139,11 +139,16 @@ class QuorumCalls(Calls):
         self._domain = b""  # The prefix of all signed data; empty until the cluster's id is known.
         self.packer = Packer(0, 0, 0)  # The packer is replaced when the cluster's id is known.
         self.open_watches = 0
-        self.unconfirmed_bytes: Final[dict[Endpoint, dict[MemberWatch, int]]] = {}
+        self.unconfirmed_bytes: dict[Endpoint, dict[MemberWatch, int]] = {}
         """For each endpoint and watch: the size of the unconfirmed message, in bytes."""
         self._session: ClusterSession | None = None
         self._used_session: ClusterSession | None = None  # The last session in which a request was executed.
-        self._session_lock: Final = asyncio.Lock()
+        self._session_lock = asyncio.Lock()
+
+    def _after_fork(self) -> None:
+        super()._after_fork()
+        self._session, self._session_lock = None, asyncio.Lock()
+        self.open_watches, self.unconfirmed_bytes = 0, {}
 
     async def unary(
         self,

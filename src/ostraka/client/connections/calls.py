@@ -7,7 +7,6 @@ if it reads, if a second execution changes nothing, or if its session makes the 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import time
 from collections.abc import Callable, Coroutine, Mapping
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.client.connections import forks
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
@@ -127,7 +127,7 @@ OnAttempt = Callable[[str, str, Any, "Metadata"], Ended]
 
 
 class Calls:
-    """Calls to the endpoints of a cluster, from one event loop of one process."""
+    """Calls to the endpoints of a cluster, from one event loop in each process."""
 
     has_session = False  # True if each call is executed once, without an `AsyncSession`.
 
@@ -151,14 +151,18 @@ class Calls:
         self.timeout: Final = _positive(timeout)
         self._on_first: Final = on_first
         self.on_attempt: OnAttempt | None = None  # For recordings.
-        self._background: Final[dict[asyncio.Task[None], None]] = {}  # In the order of their start.
-        self._starting_watches: Final[set[asyncio.Task[None]]] = set()  # Later calls wait for these watches.
+        self._background: dict[asyncio.Task[None], None] = {}  # In the order of their start.
+        self._starting_watches: set[asyncio.Task[None]] = set()  # Later calls wait for these watches.
         self._loop: asyncio.AbstractEventLoop | None = None
-        self.process: Final = os.getpid()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._background, self._starting_watches, self._loop = {}, set(), None
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
         """The running loop, which must be the same for all calls. Raises NotExecuted."""
+        forks.reset_if_forked()
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
             if self._loop is not None:
@@ -166,8 +170,6 @@ class Calls:
             self._loop = loop
             if not self.endpoints.closed:
                 self._on_first()
-        if os.getpid() != self.process:
-            raise forked(self.process)
         if self.endpoints.closed:
             raise NotExecuted("this client is closed")
         return loop
@@ -316,16 +318,16 @@ class Calls:
     @property
     def open(self) -> bool:
         """True if the client was used, and is not closed."""
-        return self._loop is not None and not self.endpoints.closed and os.getpid() == self.process
+        return self._loop is not None and not self.endpoints.closed
 
     async def close(self) -> None:
         """Cancel background tasks, and close all connections."""
-        if os.getpid() == self.process:
-            for task in self._background:
-                task.cancel()
-            if self._background:
-                await asyncio.wait(self._background)
-            await self.endpoints.close()
+        forks.reset_if_forked()
+        for task in self._background:
+            task.cancel()
+        if self._background:
+            await asyncio.wait(self._background)
+        await self.endpoints.close()
 
 
 def attempt_timeout(left: float, may_repeat: bool) -> float:
@@ -342,13 +344,6 @@ async def observed(attempt: Coroutine[Any, Any, Outcome], ended: Ended) -> Outco
         raise
     ended(outcome)
     return outcome
-
-
-def forked(process: int) -> OstrakaError:
-    """The error for a client that is used after a fork: both processes would read from the same connection."""
-    return NotExecuted(
-        f"this client was created in process {process}, not in this process {os.getpid()}: create it after the fork"
-    )
 
 
 def _positive(seconds: float) -> float:

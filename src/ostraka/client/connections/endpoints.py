@@ -12,6 +12,7 @@ import random
 from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from ostraka.client.connections import forks
 from ostraka.client.connections.tls import Tls, tls_fault
 from ostraka.errors import TlsError, Unavailable
 
@@ -188,6 +189,10 @@ class Endpoints:
         self._next_index = random.randrange(len(self.each))  # So that clients start with different endpoints.
         self._removed: list[Endpoint] = []
         self.closed = False
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self.each, self._removed = [self._create(each.address) for each in self.each], []
 
     def _complete(self, address: Address) -> Address:
         return address if address.tls is not None else address._replace(tls=self._default_tls)

@@ -12,6 +12,7 @@ import asyncio
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
+from ostraka.client.connections import forks
 from ostraka.errors import NotExecuted, OstrakaError, PermissionDenied, Unauthenticated, Unavailable
 
 if TYPE_CHECKING:
@@ -48,6 +49,10 @@ class Login:
         self._password: Final = password
         self._token: str | None = token or None  # None: log in before the next call. Empty: no login is needed.
         self._running: asyncio.Task[None] | None = None
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._running = None
 
     def __repr__(self) -> str:
         return f"Login({self.user!r})"  # Without the password and the token.

@@ -1,0 +1,53 @@
+"""Clients after a fork: the child process connects again, and inherits no session, lease, lock or item.
+
+Each object with such state registers here, and resets itself in the child. It must not close or cancel anything there:
+both processes share the sockets, so that would end the calls of the parent.
+
+Evidence: tests/client/test_forks.py.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import threading
+from typing import Final, Protocol
+from weakref import WeakValueDictionary
+
+INHERITED: Final = "it belongs to the process from which this one was forked"
+
+
+class Resettable(Protocol):
+    def _after_fork(self) -> None:
+        """Forget the state of the parent process. No event loop runs yet."""
+
+
+_registered: Final[WeakValueDictionary[int, Resettable]] = WeakValueDictionary()
+_numbers: Final = itertools.count()
+_inherited: Final[list[object]] = []  # The parent's sockets and tasks. Their finalizers must not run.
+_lock: Final = threading.RLock()
+_process = _resetting = os.getpid()
+
+
+def register(resettable: Resettable) -> None:
+    """Reset an object in each child process, after those that were registered before it."""
+    reset_if_forked()
+    _registered[next(_numbers)] = resettable
+
+
+def reset_if_forked() -> None:
+    """Reset all objects, once in each process. Each call of a client checks this: uWSGI forks without Python's hook."""
+    global _process, _resetting
+    if _process == (process := os.getpid()):
+        return
+    with _lock:
+        if _resetting != process:  # A reset may create and register objects.
+            _resetting = process
+            for each in list(_registered.values()):
+                _inherited.append(vars(each).copy())
+                each._after_fork()
+            _process = process
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=reset_if_forked)

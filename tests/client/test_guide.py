@@ -1,6 +1,6 @@
 """The examples in the README and in the documentation of the client run with Ostraka and with etcd.
 
-So do those of each release.
+So do those of each release, if git's history is there.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from tests.conftest import CONSENSUS
-from tests.releases import BLOCK, RELEASES, ROOT, read
+from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read
 
 PAGES = (
     "README.md",
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.process
 def examples():
     """Each different program once, with its name."""
     found = {}
-    for version in ("present", *reversed(RELEASES)):
+    for version in ("present", *reversed(RELEASES if HAS_HISTORY else ())):
         for path in (*PAGES, "examples/bank.py"):
             text = (ROOT / path).read_text() if version == "present" else read(version, path)
             for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):

@@ -3,20 +3,36 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parent.parent.parent
 
 
+def commit_source(repository: Path) -> None:
+    """Make a repository of the source, which may have come without one."""
+    shutil.copytree(ROOT / "src", repository / "src", ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
+    for name in (".gitignore", "LICENSE", "README.md", "hatch_build.py", "pyproject.toml"):
+        shutil.copy(ROOT / name, repository)
+    git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.org"]
+    environment = {"PATH": os.environ["PATH"]}  # Without the user's settings, such as signed commits.
+    for words in (["init"], ["add", "."], ["commit", "--message", "Begin"]):
+        subprocess.run([*git, *words], cwd=repository, env=environment, check=True)
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")
 def test_a_git_url_installs_a_complete_package(tmp_path: Path) -> None:
     """All files of the source are in the package, and a command works from another directory."""
-    site = tmp_path / "site"
+    site, repository = tmp_path / "site", tmp_path / "repository"
+    commit_source(repository)
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
-    subprocess.run([*pip, "--target", str(site), f"git+file://{ROOT}"], check=True, cwd=tmp_path)
+    subprocess.run([*pip, "--target", str(site), f"git+file://{repository}"], check=True, cwd=tmp_path)
     source = subprocess.run(
-        ["git", "ls-files", "src/ostraka"], cwd=ROOT, capture_output=True, text=True, check=True
+        ["git", "ls-files", "src/ostraka"], cwd=repository, capture_output=True, text=True, check=True
     ).stdout
     missing = [path for path in source.split() if not (site / path.removeprefix("src/")).exists()]
     assert not missing, f"the package lacks {missing}"

@@ -28,7 +28,7 @@ from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError
 from ostraka.model.tagged import decode_tagged
 from tests.database.dict_table import DictTable
-from tests.releases import ROOT, check_out
+from tests.releases import ROOT, check_out, needs_history
 
 
 class Replica:
@@ -272,6 +272,7 @@ pickle.dump(seen, sys.stdout.buffer)
 
 
 @pytest.mark.process
+@needs_history
 def test_beside_the_last_release_replies_and_rows_are_the_same(tmp_path):
     def run(source):
         environment = {**os.environ, "PYTHONPATH": f"{source}{os.pathsep}{ROOT}"}

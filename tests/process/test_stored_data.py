@@ -31,9 +31,10 @@ from tests.process.recorder import until
 from tests.process.stored.make import ask
 from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shelf
 from tests.process.test_recover import has_newest_format
+from tests.releases import RELEASES, since
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7}
+TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "77ad1288": 7}
 """The format of the table that each release has made with Raft."""
 
 
@@ -86,8 +87,9 @@ def use_buckets(endpoint: str) -> None:
         assert cart.value() == {b"plum"} and stock.add(-7) == 0
 
 
-def test_the_backups_of_an_earlier_version_can_be_restored(tmp_path: Path) -> None:
-    backups = STORED / "76601742" / "raft" / "backups"
+@pytest.mark.parametrize("release", since("76601742"))
+def test_the_backups_of_an_earlier_version_can_be_restored(release: str, tmp_path: Path) -> None:
+    backups = STORED / release / "raft" / "backups"
     with Cluster(tmp_path, 1, consensus="raft", command=COMMAND, flags=FAST) as cluster:
         node = cluster.nodes[0]
         member = ["--name", node.name, "--initial-advertise-peer-urls", node.peer_url, "--data-dir", str(node.data)]
@@ -107,8 +109,9 @@ def test_the_backups_of_an_earlier_version_can_be_restored(tmp_path: Path) -> No
             assert client.bucket("cart").set("alice").value() == {b"apple"}
 
 
-def test_a_replicated_object_of_an_earlier_version_continues(tmp_path: Path) -> None:
-    shutil.copytree(STORED / "76601742" / "objects", tmp_path / "data")
+@pytest.mark.parametrize("release", since("76601742"))
+def test_a_replicated_object_of_an_earlier_version_continues(release: str, tmp_path: Path) -> None:
+    shutil.copytree(STORED / release / "objects", tmp_path / "data")
     for count in (2, 3):  # The second start reads what this version has written.
         shelf = ostraka.blocking.replicate(Shelf, name="shelf")
         with ostraka.blocking.Node(shelf, name="n1", data_dir=tmp_path / "data", timeout=30) as node:
@@ -124,9 +127,9 @@ def open_table(version: str, directory: Path) -> closing[ReadOnlyStore]:
 
 
 def test_each_table_format_is_stored(tmp_path: Path) -> None:
-    for version, number in TABLE_FORMATS.items():
+    for version in RELEASES:
         with open_table(version, tmp_path / version) as store:
-            assert store.read(b"\0format") == b"%d" % number
+            assert store.read(b"\0format") == b"%d" % TABLE_FORMATS[version]
     assert set(TABLE_FORMATS.values()) == {FORMAT, NEWEST_FORMAT}
 
 

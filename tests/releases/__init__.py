@@ -1,18 +1,47 @@
 """The releases, whose programs and data must keep working. Their files come from git's history."""
 
+import os
 import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
-RELEASES = ("5ef2a39", "76601742")
+RELEASES = ("5ef2a39", "76601742", "77ad1288")
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
+
+
+def since(release):
+    """This release and the later ones."""
+    return RELEASES[RELEASES.index(release) :]
 
 
 def git(*arguments):
     done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, check=False)
     assert done.returncode == 0, f"{done.stderr.decode()}This test needs git's whole history: git fetch --unshallow"
     return done.stdout
+
+
+def _answer(*arguments):
+    """The output of git; None if it fails, or is not installed."""
+    try:
+        return git(*arguments).strip()
+    except (AssertionError, FileNotFoundError):
+        return None
+
+
+def _expects_history():
+    """True if the releases can be read. In CI, a whole clone must have them, so that no test is skipped."""
+    if not (ROOT / ".git").exists():
+        return False
+    if os.environ.get("CI", "").lower() in ("true", "1") and _answer("rev-parse", "--is-shallow-repository") != b"true":
+        return True
+    return all(_answer("cat-file", "-t", release) == b"commit" for release in RELEASES)
+
+
+HAS_HISTORY = _expects_history()
+needs_history = pytest.mark.skipif(not HAS_HISTORY, reason="an archive or a shallow clone lacks the earlier releases")
 
 
 def read(release, path):

@@ -31,13 +31,23 @@ INNER_MODULES = re.compile(
       checkers\.(documents|general_search|html_report|linearization|model_search|orders|picture|witness|written_once)
     | client\.(backup|bft.*|calls|channel|credentials|diagnosis|endpoints|login|outcomes|threads|tls)
     | client\.(gateway|hearing|recipes|witnesses) | embed\.(calls|definition|objects) | model\.machine
-    | testing\.server )""",
+    | checkers\.(formats\.documents|search\.(?!cycles).*) | embed\.(order|signals|state)
+    | client\.(collections\.(indexes|keys|row_types)|connections.*|environment|topology|typed_json)
+    | model\.(decimal_text|placement|renamed_fields|shapes|tagged) | recipes\.(clients|queue_.*|saga_.*)
+    | testing\.(program|server) )""",
     re.VERBOSE,
 )
 """Parts of the public packages that no example uses, and whose objects no public function returns."""
 
 INNER_NAMES = {"MachineOperation", "Order", "Outcome", "Registers", "State", "WITNESS_STEPS"}
 """The same for single names in the checkers and the simulator: the working data of their searches."""
+
+INNER_CLIENT_NAMES = {
+    *("CommitSessions", "MAX_HOT_KEYS", "MAX_RESERVING", "Ownership", "ReservationSlots", "SLOT_TIMEOUT"),
+    *("FAILED_PAGE", "FAILURE_ROOM", "MAX_FAILURE_BYTES", "READ_ROWS", "RESTART_PAUSE"),
+    *("await_user", "backoff", "error_text", "seconds_until", "through_outages", "time_after"),
+}
+"""The same for the client and the recipes."""
 
 
 def defined_names(module):
@@ -50,7 +60,8 @@ def defined_names(module):
             names += [target.id for target in node.targets if isinstance(target, ast.Name)]
         elif isinstance(node, ast.AnnAssign):
             names.append(node.target.id)
-    inner = INNER_NAMES if module.__name__.startswith(("ostraka.checkers.", "ostraka.simulation.")) else set()
+    is_tool = module.__name__.startswith(("ostraka.checkers.", "ostraka.simulation."))
+    inner = INNER_NAMES if is_tool else INNER_CLIENT_NAMES
     return sorted({name for name in names if not name.startswith("_")} - inner)
 
 
@@ -83,7 +94,7 @@ def parameters(value):
         return None
     try:
         found = inspect.signature(value).parameters.values()
-    except ValueError:
+    except (TypeError, ValueError):
         return None
     named = [each for each in found if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)]
     listed = [each.name + "=" * (each.default is not each.empty) for each in named]
@@ -100,6 +111,8 @@ def lines():
     every = ["ostraka", *[each.name for each in pkgutil.walk_packages(ostraka.__path__, "ostraka.")]]
     public = [name for name in every if PUBLIC_MODULES.fullmatch(name) and not INNER_MODULES.fullmatch(name)]
     for module in map(importlib.import_module, public):
+        if hasattr(module, "FORMER_MEMBERS"):  # It has only aliases, which the list of an earlier release covers.
+            continue
         for name in defined_names(module):
             value = getattr(module, name)
             if not isinstance(value, TypeVar):

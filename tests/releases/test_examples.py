@@ -16,14 +16,10 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.test_guide import PAGES
-from tests.releases import BLOCK, RELEASES, ROOT, check_out, git, read
+from tests.releases import BLOCK, RELEASES, ROOT, check_out, git, needs_history, read, since
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = ("docs/buckets.md", "docs/embedding.md", "docs/testing.md")
-
-
-def having(page):
-    return [release for release in RELEASES if read(release, page)]
 
 
 def python(directory, *arguments):
@@ -43,7 +39,7 @@ def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
     for number, block in enumerate(BLOCK.findall(read(release, "docs/testing.md"))):
         (examples / f"test_manual_{number}.py").write_text(block)
-    done = python(examples, "-m", "pytest", "--ostraka-seeds", "2", "--basetemp", tmp_path / "runs")
+    done = python(tmp_path, "-m", "pytest", "-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs")
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -64,13 +60,13 @@ def test_the_program_that_explores_a_small_world_runs(release, tmp_path):
     assert done.returncode == 0 and "states" in done.stdout, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", having("docs/embedding.md"))
+@pytest.mark.parametrize("release", since("76601742"))
 def test_the_programs_with_embedded_members_run(release, tmp_path):
     done = python(ROOT, "-m", "tests.embed.example_runs", check_out(release, tmp_path, "README.md", "docs", "examples"))
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", having("docs/buckets.md"))
+@pytest.mark.parametrize("release", since("76601742"))
 def test_the_programs_with_buckets_run(release, tmp_path, capsys):
     with Cluster(tmp_path, 1, consensus="raft", command=SERVE) as cluster:
         cluster.start()

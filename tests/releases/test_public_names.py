@@ -14,7 +14,7 @@ from tests.releases import RELEASES
 from tests.releases.public_names import members, parameters
 
 LINE = re.compile(r"(\S+) ([\w.]+)(?:\((.*)\))?")
-COMPARED_POSITIONS = 15  # The two releases disagree about the later positions of `Settings`.
+COMPARED_POSITIONS = 15  # The releases disagree about the later positions of `Settings`.
 
 
 def find(module, path):

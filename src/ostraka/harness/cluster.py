@@ -219,7 +219,7 @@ class Cluster:
         """
         name = f"d{len(self.data_nodes) + 1}"
         saved = self.directory / f"{name}.{ADDRESSES}"
-        if not (self.directory / name).exists():
+        if not (saved.exists() and (self.directory / name).exists()):
             saved.write_bytes(msgspec.json.encode(choose_addresses(1)[0]))
         node = MemberProcess(name, msgspec.json.decode(saved.read_bytes(), type=Address), self.directory, self.tls)
         node.zone = zone or self._zone_of(len(self.all_nodes))

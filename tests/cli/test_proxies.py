@@ -11,6 +11,8 @@ import pytest
 
 from ostraka.harness.cluster import HOST
 from ostraka.harness.proxies import Proxied
+from tests.process.conftest import FAST
+from tests.process.recorder import until
 
 
 @pytest.mark.parametrize("turns", range(6))
@@ -27,3 +29,21 @@ def test_a_connection_that_comes_at_the_end_is_closed(tmp_path: Path, turns: int
     asyncio.run_coroutine_threadsafe(connect_and_end(), cluster._loop).result()
     cluster.close()
     gc.collect()  # An open connection would cause a warning.
+
+
+@pytest.mark.process
+def test_the_port_of_a_proxy_is_closed_while_its_member_is_dead(tmp_path: Path) -> None:
+    """So the others replace a dead leader without an election timeout."""
+
+    def is_open(node) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((HOST, node.address.peer)) == 0
+
+    with Proxied(tmp_path, 2, "raft", FAST) as cluster:
+        cluster.start()
+        for node in cluster.nodes:
+            node.kill()
+            until(lambda node=node: not is_open(node), "the port is closed", cluster)
+            cluster.launch(node)
+            until(lambda: all(map(is_open, cluster.nodes)), "the port is open again", cluster)
+            cluster.await_ready()

@@ -4,16 +4,18 @@ The proxies run in a thread of this process, and need no root. On a cut link, th
 loses all packets: the members are not notified.
 
 Each proxy listens at the peer address of its member. The member itself listens on another port, which may change with
-each start of the cluster.
+each start of the cluster. While that port is closed, the proxy closes its own, also for cut links. So members notice a
+dead process as quickly as without proxies. (docs/decisions/0030-a-closed-port-starts-an-election.md)
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from pathlib import Path
 
 from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, MemberProcess, PortTaken, free_ports
@@ -26,7 +28,7 @@ from ostraka.transport.tcp import FRAME_HEADER
 
 SLOW_DELAY = 0.05
 """Seconds by which a proxy delays the bytes of a slow node."""
-CHECK_INTERVAL = 0.02  # Seconds between checks of a cut link.
+CHECK_INTERVAL = 0.02  # Seconds between checks of a cut link, or of a closed port.
 _REPORT = wire.encode(wire.Report(0, b""))[:2]  # The beginning of a report for operators, which no protocol needs.
 
 Link = tuple[MemberProcess, MemberProcess]
@@ -75,7 +77,7 @@ class Proxied(Cluster):
         self._cut: set[tuple[str, str]] = set()
         self.on_data: OnFrames | None = None
         self._slow: set[str] = set()
-        self._servers: dict[str, asyncio.Server] = {}
+        self._tasks: set[asyncio.Task[None]] = set()  # The event loop has only weak references to them.
         self._ports: dict[str, int] = {}  # The port on which each member itself listens for peers.
         self.ids: dict[NodeId, str] = {}  # The name of each member, by its id.
         self._loop = asyncio.new_event_loop()
@@ -98,7 +100,7 @@ class Proxied(Cluster):
     def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
         if node.name not in self._ports:  # A new data node.
             [self._ports[node.name]] = free_ports(1)
-            self._servers[node.name] = asyncio.run_coroutine_threadsafe(self._listen(node), self._loop).result()
+            asyncio.run_coroutine_threadsafe(self._listen(node), self._loop).result()
         super().launch(node, flags)
 
     def _name_of(self, node_id: NodeId) -> str:
@@ -169,9 +171,6 @@ class Proxied(Cluster):
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-        # The servers come last, because `Server.close` would leak connections that were accepted just before.
-        for server in self._servers.values():
-            server.close()
 
     def node_flags(self, node: MemberProcess) -> list[str]:
         flags = super().node_flags(node)
@@ -182,40 +181,72 @@ class Proxied(Cluster):
         """Close the earlier proxies, and start one for each node."""
         await self._close_all()
         for node in self.nodes:
-            self._servers[node.name] = await self._listen(node)
+            await self._listen(node)
 
-    async def _listen(self, node: MemberProcess) -> asyncio.Server:
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = self._loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _listen(self, node: MemberProcess) -> None:
         """Start the proxy of a node. Raises PortTaken."""
-
-        async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            expected = (OSError, asyncio.IncompleteReadError, asyncio.CancelledError)  # The last one comes from `_end`.
-            with contextlib.suppress(*expected), contextlib.closing(writer):
-                hello = await read_hello(reader)
-                said = wire.decode_hello(hello[wire.LENGTH_BYTES :])
-                sender = self._name_of(said.member)
-                await self._until_open((sender, node.name))
-                inward, outward = await asyncio.open_connection(HOST, self._ports[node.name])
-                with contextlib.closing(outward):
-                    outward.write(hello)
-                    answer = await read_hello(inward)
-                    await self._until_open((node.name, sender))
-                    writer.write(answer)
-                    if said.channel not in (wire.NEWCOMER, wire.FOR_CLIENT):
-                        confirmation = await read_hello(reader)
-                        await self._until_open((sender, node.name))
-                        outward.write(confirmation)
-                    there = self._forward(reader, outward, (sender, node.name))
-                    back = self._forward(inward, writer, (node.name, sender))
-                    both = [asyncio.ensure_future(there), asyncio.ensure_future(back)]
-                    await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
-                    for task in both:
-                        task.cancel()
-
         try:
-            return await asyncio.start_server(connected, HOST, node.address.peer)
+            self._spawn(self._serve(node, socket.create_server((HOST, node.address.peer))))
         except OSError as error:
             where = f"{HOST}:{node.address.peer}"
             raise PortTaken(f"{where} is in use: stop the process there, or give another directory") from error
+
+    async def _serve(self, node: MemberProcess, listener: socket.socket) -> None:
+        """Accept connections until the node refuses one. Listen again when the node does."""
+        refused = asyncio.Event()
+
+        def accept() -> None:
+            with contextlib.suppress(OSError):
+                self._spawn(self._connect(listener.accept()[0], node, refused))
+
+        # This is no `asyncio.Server`, whose `close` leaks the connections that it has accepted just before.
+        with listener:
+            listener.setblocking(False)
+            self._loop.add_reader(listener, accept)
+            try:
+                await refused.wait()
+            finally:
+                self._loop.remove_reader(listener)
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            with contextlib.suppress(OSError, PortTaken):
+                _, probe = await asyncio.open_connection(HOST, self._ports[node.name])
+                probe.close()
+                return await self._listen(node)
+
+    async def _connect(self, caller: socket.socket, node: MemberProcess, refused: asyncio.Event) -> None:
+        """Pass a connection on to its node, until one side closes it. Sets `refused` if the node's port is closed."""
+        reader, writer = await asyncio.open_connection(sock=caller)
+        with contextlib.suppress(OSError, asyncio.IncompleteReadError), contextlib.closing(writer):
+            hello = await read_hello(reader)
+            said = wire.decode_hello(hello[wire.LENGTH_BYTES :])
+            sender = self._name_of(said.member)
+            await self._until_open((sender, node.name))
+            try:
+                inward, outward = await asyncio.open_connection(HOST, self._ports[node.name])
+            except ConnectionRefusedError:
+                refused.set()  # The caller's next attempt finds the proxy's port closed.
+                return
+            with contextlib.closing(outward):
+                outward.write(hello)
+                answer = await read_hello(inward)
+                await self._until_open((node.name, sender))
+                writer.write(answer)
+                if said.channel not in (wire.NEWCOMER, wire.FOR_CLIENT):
+                    confirmation = await read_hello(reader)
+                    await self._until_open((sender, node.name))
+                    outward.write(confirmation)
+                there = self._forward(reader, outward, (sender, node.name))
+                back = self._forward(inward, writer, (node.name, sender))
+                both = [asyncio.ensure_future(there), asyncio.ensure_future(back)]
+                await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
+                for task in both:
+                    task.cancel()
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, link: tuple[str, str]) -> None:
         received = bytearray()  # The beginning of a frame.

@@ -136,6 +136,19 @@ def test_a_member_whose_removal_was_allowed_does_not_join_the_ring(cluster):
     assert ring(cluster).holders == {1, 2, 3}
 
 
+def test_the_first_bucket_gives_no_data_to_a_member_whose_removal_was_allowed():
+    cluster = Cluster()
+    cluster.until(lambda: not cluster.leader(DEFAULT_GROUP).buckets.removal_refusal(3))
+    cluster.do(c.CreateBucket("single", ValueType.COUNTER, 1, 1, 1, 1, False, (1, 2, 3)))
+    cluster.until(lambda: all(node.buckets.get("single") for node in cluster.nodes.values()))
+    for key in range(20):
+        add(cluster, 1, b"%d" % key)
+    assert not cluster.leader(DEFAULT_GROUP).keyspaces.placer.overview().nodes[3].takes_replicas
+    change_members(cluster, 1, 2)
+    cluster.kill(3)
+    assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
+
+
 def test_the_earlier_owners_keep_their_data_if_the_new_owner_is_removed_during_the_handover(cluster):
     cluster.do(c.CreateBucket("single", ValueType.COUNTER, 1, 1, 1, 1, False, (1, 2, 3)))
     cluster.until(lambda: all(node.buckets.get("single") for node in cluster.nodes.values()))

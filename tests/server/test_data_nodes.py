@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 from contextlib import asynccontextmanager
 
 import pytest
@@ -135,8 +134,6 @@ async def test_an_identity_is_never_used_twice(tmp_path):
         async with running(own) as node:
             assert node.member.id == interrupted.node.id
         assert "ostraka node remove" in await refusal([*own, f"--data-dir={tmp_path / 'blank'}"])
-        shutil.copytree(tmp_path / "d", tmp_path / "copy", ignore=shutil.ignore_patterns("reserve"))
-        assert "keeps its peer address" in await refusal(flags(tmp_path, "copy", own[-1], "--name=d"))
         assert "give --join" in await refusal(own[:-1])
         async with running(own) as node:
             member.group.propose(Request(c.encode(c.SetNodeState(node.member.id, c.NodeState.REMOVED))), print)

@@ -145,10 +145,11 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     ),
     "nodes": Command("commands.admin.node.nodes", "list members and data nodes, with the replicas on them"),
     "node": Group(
-        "move all replicas away from a node, or remove it",
+        "move all replicas away from a node, remove it, or change its address",
         {
             "drain": Command("commands.admin.node.drain", "move all replicas of keyspaces away from a node"),
             "remove": Command("commands.admin.node.remove", "drain a data node, and remove it permanently"),
+            "update": Command("commands.admin.member.update_node", "change the peer URLs of a member or data node"),
         },
     ),
     "move-leader": Command("commands.admin.member.move_leader", "transfer the leadership to another member"),

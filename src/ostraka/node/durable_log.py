@@ -202,6 +202,10 @@ class DurableLog:
     def begin_generation(self, generation: int) -> None:
         """Continue in this generation after a rollback, once it is durable: see `node.recovery.rollback`."""
         self.hard_states.keep_generation(generation)
+        self.save_hard_states()
+
+    def save_hard_states(self) -> None:
+        """Begin to write the changes of `hard_states`, without waiting for the next `sync`."""
         self.hard_states.save(self._copied)
 
     def _hard_state_records(self, group_id: GroupId) -> list[bytes]:

@@ -28,6 +28,7 @@ from ostraka.node.durable_log import DurableLog
 from ostraka.node.flushing import Flusher
 from ostraka.node.host_core import HostCore
 from ostraka.node.reads.waiting import ReadWaiters, Ready
+from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import rejection_error, stopped_error, stranded_error
 from ostraka.node.signing import GroupSigner
@@ -564,6 +565,9 @@ class Group(Driver):
 
     def _strand(self, effect: effects.Stranded) -> None:
         if self.id == DEFAULT_GROUP:
+            members = self._log.hard_states.members  # With an empty table, the engine knows only the first ones.
+            if not self.applied and members is not None and has_quorum_without(members, *effect.recovering):
+                return
             raise stranded_error(self.log_damage, [each for each in effect.recovering if each != self.ids.own])
         if not self._was_stranded:
             self._was_stranded = True

@@ -106,7 +106,7 @@ class Host(HostCore):
 
         signer = GroupSigner(self.signer, self.identity.cluster, group_id)
         group = Group(
-            self, self.turns, self.log, self.flusher, group_id, consensus, machine, signer, self.links.connect, since
+            self, self.turns, self.log, self.flusher, group_id, consensus, machine, signer, self._follow_members, since
         )
         self.turns.wakeup.max_interval = min(self.turns.wakeup.max_interval, settings.heartbeat)
         self.groups[group_id] = group
@@ -115,7 +115,7 @@ class Host(HostCore):
         except MissingEntries as missing:
             if not consensus.can_recover_log:
                 raise
-            require_other_quorum(self, group_id, group.ids.own, missing)
+            require_other_quorum(self, self.log.hard_states, group_id, group.ids.own, missing)
             damage = str(missing)
             group.begin(restore, members, damage)
         self.join(group)
@@ -160,6 +160,7 @@ class Host(HostCore):
 
     def start(self, directory: Directory | None = None) -> None:
         """Take part in the cluster, with all groups that have been opened. `directory`: see `Links.start`."""
+        self._copy_members()
         try:
             self.log.start()
         except OSError as error:
@@ -173,6 +174,21 @@ class Host(HostCore):
         for driver in self.drivers.values():
             self.turns.schedule(driver)
         self.clock.call_at(now + self.upkeep.check_interval, self._maintain)
+
+    def _follow_members(self) -> None:
+        self.links.connect()
+        if self.started and not self.stopped and self._copy_members():
+            self.log.save_hard_states()
+
+    def _copy_members(self) -> bool:
+        """Keep the cluster's members outside of the table, too. Returns True if they have changed."""
+        group, copy = self.groups.get(DEFAULT_GROUP), self.log.hard_states
+        if group is None or not group.can_recover_log or group.meta.members == copy.members:
+            return False
+        if not group.meta.members.voters or (copy.members is not None and not group.applied):
+            return False  # An empty table knows only the first members.
+        copy.keep_members(group.meta.members)
+        return True
 
     def stop(self) -> None:
         """Stop the host without saving anything. As after a crash, only durable data remains."""

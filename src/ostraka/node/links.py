@@ -37,6 +37,7 @@ class Links:
         self.calls: Final = PeerCalls(host, self.need)
         self.directory = Directory(host.initial_addresses)  # `start` may bring a better one.
         self.handlers: Final[dict[type, Callable[[NodeId, Any], None]]] = {}  # For frames of other parts, by class.
+        self.is_passive = False  # True while this node accepts calls, but makes none: see `NodeRegistration`.
         self._host: Final = host
         self._identity: Final = identity
         self._groups: Final = groups
@@ -79,7 +80,7 @@ class Links:
             known.setdefault(node, "")
         self._addresses = known
         default = next(iter(self._groups.values()))  # The configurations of the other groups follow this one.
-        self._host.network.connect(known, default.status().configured)
+        self._host.network.connect(dict.fromkeys(known, "") if self.is_passive else known, default.status().configured)
 
     def link_up(self, peer: NodeId) -> None:
         self._host.connected.add(peer)
@@ -170,7 +171,7 @@ class Links:
     # Removal.
 
     def expelled(self) -> None:
-        """Stop this member, since another one says that it was removed from the cluster.
+        """Stop this member, since it was removed from the cluster.
 
         Groups of keyspaces may still need its vote. Then it stops later.
         """

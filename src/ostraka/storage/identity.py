@@ -16,6 +16,10 @@ from ostraka.storage.disk import Disk, Files, read_whole
 FILE: Final = "identity"
 FORMAT: Final = 1
 SYNC_POINTS: Final = ("identity.content", "identity.name")
+RECOVER_ADVICE: Final = (
+    "keep all data directories, stop all nodes, and give their directories to `ostraka recover`, which reports the "
+    "data that it can save"
+)
 REJOIN_ADVICE: Final = "remove this member from the cluster, and add it anew with an empty data directory"
 RESTORE_ADVICE: Final = (
     f"restore this file, which never changes, from any copy of the data directory, or {REJOIN_ADVICE}"

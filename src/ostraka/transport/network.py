@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import IntEnum
 from typing import Protocol
 
@@ -29,10 +29,10 @@ class Receiver(Protocol):
         """The connection to this peer was lost, and perhaps the last frames with it. `refused`: its port is closed."""
 
     def expelled(self) -> None:
-        """A member reports that this one was removed from the cluster permanently."""
+        """Other members have proven that this one was removed from the cluster permanently: see `Refusals`."""
 
     def disowned(self, reason: str) -> None:
-        """A member reports that another disk is registered for this one."""
+        """Other members have proven that another disk is registered for this one."""
 
 
 class Network(Protocol):
@@ -58,3 +58,23 @@ class Network(Protocol):
 
     def flush(self) -> None:
         """Write the frames of `send` now, and not only at the end of the event loop's turn."""
+
+
+class Refusals(Protocol):
+    """Proves the refusals that end their receiver. A statement is made by `wire.refusal_statement`."""
+
+    def sign(self, statement: bytes) -> bytes:
+        """This member's signature."""
+
+    def confirm(self, sender: NodeId, statement: bytes, signature: bytes, proven: Callable[[], None]) -> None:
+        """Note a refusal of this member. Call `proven` if it is certainly true."""
+
+
+class TrustedRefusals:
+    """The `Refusals` of members that don't lie."""
+
+    def sign(self, statement: bytes) -> bytes:
+        return b""
+
+    def confirm(self, sender: NodeId, statement: bytes, signature: bytes, proven: Callable[[], None]) -> None:
+        proven()

@@ -29,7 +29,7 @@ from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal
 from ostraka.transport.join_query import open_for_client
-from ostraka.transport.network import Channel, Receiver
+from ostraka.transport.network import Channel, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
@@ -87,6 +87,7 @@ class TcpNetwork:
         self.admit = admit
         # True if a member was removed from the cluster permanently.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
+        self.refusals: Refusals = TrustedRefusals()
         self.data_node_url: Callable[[NodeId], str] = lambda node: ""  # "": that is no data node.
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
@@ -548,7 +549,9 @@ class _Connection(asyncio.Protocol):
         """Handle a `Hello` of the peer: its first one, or the confirmation. Returns False if the peer is refused."""
         try:
             hello = wire.decode_hello(frame)
-            if hello.channel == wire.FOR_CLIENT and not self.is_caller and not self._hello_accepted:
+            if hello.removed or hello.disowned:
+                hello = wire.decode_refusal(frame)
+            elif hello.channel == wire.FOR_CLIENT and not self.is_caller and not self._hello_accepted:
                 hello = wire.decode_client_hello(frame)
         except (msgspec.DecodeError, msgspec.ValidationError):
             return self._refuse("this is not an Ostraka peer port")
@@ -562,12 +565,12 @@ class _Connection(asyncio.Protocol):
         self._peer_configured = hello.configured
         reason = wire.find_mismatch(hello, self.network.hello)
         if not reason and self.network.was_removed(hello.member):
-            return self._refuse(f"member {hello.member:x} was removed from the cluster", removed=True)
+            return self._refuse_for_good(hello, f"member {hello.member:x} was removed from the cluster", removed=True)
         reason = reason or self._check_member(hello)
         if reason:
             return self._refuse(reason)
         if reason := self.network.admit(hello):
-            return self._refuse(reason, disowned=True)
+            return self._refuse_for_good(hello, reason, removed=False)
         if isinstance(hello, wire.ClientHello):
             return self._pass_to_listener(hello)
         self.peer = hello.member
@@ -652,16 +655,23 @@ class _Connection(asyncio.Protocol):
             return
         if self.peer in self.network.redials:  # A member that was just removed needs a moment to answer its clients.
             return
-        if hello.removed:
-            receiver.expelled()
-        elif hello.disowned and not self.network.has_registered_disk():
-            receiver.disowned(hello.refusal)
+        if isinstance(hello, wire.SignedRefusal) and (hello.removed or not self.network.has_registered_disk()):
+            statement = wire.refusal_statement(mine.member, mine.disk, hello.removed)
+            stop = receiver.expelled if hello.removed else partial(receiver.disowned, hello.refusal)
+            self.network.refusals.confirm(hello.member, statement, hello.signature, stop)
 
-    def _refuse(self, reason: str, removed: bool = False, disowned: bool = False) -> bool:
+    def _refuse_for_good(self, peer: Hello, reason: str, removed: bool) -> bool:
+        """Refuse a peer that was removed, or else has a wrong disk, so that it stops. Returns False."""
+        signature = self.network.refusals.sign(wire.refusal_statement(peer.member, peer.disk, removed))
+        fields = msgspec.structs.asdict(self.network.hello)
+        fields.update(removed=removed, disowned=not removed, signature=signature)
+        return self._refuse(reason, wire.SignedRefusal(**fields))
+
+    def _refuse(self, reason: str, answer: Hello | None = None) -> bool:
         """Send and log the reason why the peer is refused, and close the connection. Returns False."""
         self._refused = True
         self.network.log_problem(self.name, f"connection refused: {reason}")
-        self._send_hello(reason, removed, disowned)
+        self._send_hello(reason, answer)
         if self.is_caller or self._transport is None:
             self.close()
         else:
@@ -669,10 +679,8 @@ class _Connection(asyncio.Protocol):
             self.network.loop.call_later(REFUSAL_DELAY, self.close)
         return False
 
-    def _send_hello(self, refusal: str, removed: bool = False, disowned: bool = False) -> None:
-        hello = msgspec.structs.replace(
-            self.network.hello, channel=int(self.channel), refusal=refusal, removed=removed, disowned=disowned
-        )
+    def _send_hello(self, refusal: str, hello: Hello | None = None) -> None:
+        hello = msgspec.structs.replace(hello or self.network.hello, channel=int(self.channel), refusal=refusal)
         self._write(wire.encode(hello))
 
     def _write(self, frame: bytes) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterable
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -54,3 +55,8 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
         return ipaddress.ip_address(host)
     except ValueError:
         return None
+
+
+def same_endpoints(urls: Iterable[str], others: Iterable[str]) -> bool:
+    """True if both have the same hosts and ports, with or without TLS."""
+    return {*map(endpoint, urls)} == {*map(endpoint, others)}

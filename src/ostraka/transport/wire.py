@@ -54,6 +54,12 @@ class ClientHello(Hello, frozen=True):
     address: str = ""
 
 
+class SignedRefusal(Hello, frozen=True):
+    """A hello with `removed` or `disowned`. Where members may lie, the sender signs its `refusal_statement`."""
+
+    signature: bytes = b""
+
+
 class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base class of all frames after the handshake."""
 
@@ -243,6 +249,7 @@ decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
 """Decodes a frame. Raises `msgspec.DecodeError`."""
 decode_roster: Final = msgspec.msgpack.Decoder(Roster).decode
 """Decodes a roster. Raises `msgspec.DecodeError`."""
+decode_refusal: Final = msgspec.msgpack.Decoder(SignedRefusal).decode
 decode_client_hello: Final = msgspec.msgpack.Decoder(ClientHello).decode
 """Decodes a hello with the channel `FOR_CLIENT`. Raises `msgspec.DecodeError`."""
 decode_hello: Final = msgspec.msgpack.Decoder(Hello).decode
@@ -257,6 +264,11 @@ def encode(frame: Frame | Hello | Witnessed) -> bytes:
 def roster_statement(roster: Roster) -> bytes:
     """The bytes that a member signs in its roster."""
     return b"roster" + _encode((roster.members, roster.first))
+
+
+def refusal_statement(member: NodeId, disk: int, removed: bool) -> bytes:
+    """The bytes that say that a member was removed, or else that this disk is not the registered one."""
+    return b"refusal" + _encode((member, disk, removed))
 
 
 def encode_message(

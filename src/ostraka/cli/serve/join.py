@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -14,14 +16,24 @@ from ostraka.api import etcd
 from ostraka.cli.serve.settings import Setting
 from ostraka.client import AsyncClient
 from ostraka.client.connections.outcomes import is_temporary
-from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, TlsError, Unauthenticated, Unavailable
-from ostraka.server.connections.sockets import ALL_ADDRESSES
+from ostraka.errors import (
+    ConfigurationError,
+    OstrakaError,
+    PermissionDenied,
+    StorageError,
+    TlsError,
+    Unauthenticated,
+    Unavailable,
+)
+from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.processes import process_config
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig, parse_urls
 from ostraka.server.process.server import hello_of
 from ostraka.server.services.cluster.joining import JOIN
+from ostraka.storage.birth_record import read_birth
+from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.transport.urls import endpoint, listen_url
 
 PEER_PORT: Final = 2380
@@ -41,24 +53,39 @@ def with_defaults(settings: Mapping[str, Setting]) -> dict[str, Setting]:
     peers = given.get(_ADVERTISED) or given.get("listen-peer-urls") or Setting(f"{scheme}://0.0.0.0:{PEER_PORT}", "")
     url = parse_urls(peers.source, peers.text)[0]
     host, port = endpoint(url)
+    directory = f"{given['name'].text if 'name' in given else f'node-{port}'}.ostraka"
     if host in ALL_ADDRESSES:
-        host = _own_address(parse_urls(given["join"].source, given["join"].text)[0])
+        data_dir = Path(given["data-dir"].text if "data-dir" in given else directory)
+        host = _own_address(data_dir, parse_urls(given["join"].source, given["join"].text))
         url = f"{url.partition(':')[0]}://{f'[{host}]' if ':' in host else host}:{port}"
     name = f"{host}:{port}"
-    defaults = {_ADVERTISED: url, "listen-peer-urls": listen_url(url), "name": name}
-    defaults |= {} if "name" in given else {"data-dir": f"node-{port}.ostraka"}
+    defaults = {_ADVERTISED: url, "listen-peer-urls": listen_url(url), "name": name, "data-dir": directory}
     return {**settings, **{flag: Setting(text, f"--{flag}") for flag, text in defaults.items() if flag not in given}}
 
 
-def _own_address(url: str) -> str:
-    """The address from which this machine reaches a URL. Nothing is sent."""
-    try:
-        family, kind, _, _, address = min(socket.getaddrinfo(*endpoint(url), type=socket.SOCK_DGRAM))
-        with socket.socket(family, kind) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0])
-    except (OSError, UnicodeError) as error:
-        raise ConfigurationError(f"--join: no route to {url}: {error}; correct it, or give --{_ADVERTISED}") from None
+def _own_address(data_dir: Path, urls: Sequence[str]) -> str:
+    """The address from which this machine reaches the cluster at one of these URLs. Nothing is sent.
+
+    A restart does not depend on the URLs: the node keeps its first address while the machine has it.
+    """
+    with suppress(OSError, StorageError):  # The directory is new, or the server reports its problem.
+        birth = read_birth(DirectoryFiles(data_dir))
+        known = bootstrap.initial_addresses(birth)
+        urls = [*urls, *known.values()]
+        if birth.machine in known:
+            host = endpoint(known[birth.machine])[0]
+            bind(host, 0).close()
+            return host
+    problems = []
+    for url in urls:
+        try:
+            family, kind, _, _, address = min(socket.getaddrinfo(*endpoint(url), type=socket.SOCK_DGRAM))
+            with socket.socket(family, kind) as probe:
+                probe.connect(address)
+                return str(probe.getsockname()[0])
+        except (OSError, UnicodeError) as error:
+            problems.append(f"no route to {url}: {error}")
+    raise ConfigurationError(f"--join: {problems[0]}; correct it, or give --{_ADVERTISED}")
 
 
 async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstrap.JoinInfo:

@@ -7,13 +7,17 @@ from functools import partial
 from typing import Final
 
 from ostraka.database.commands import (
+    VERSION_12,
     AddDataGroup,
     BeginPlacement,
     Command,
     Done,
+    FindNode,
     Keyspace,
     ListNodes,
     NodeState,
+    ReadStatus,
+    SetNodeState,
     decode_reply,
     encode,
 )
@@ -135,6 +139,22 @@ class Placer:
         self._proposed -= 1  # After a failure, the next round plans again.
         if event and reply is not None and decode_reply(reply) == Done():
             self._host.timeline.record("replica", event)
+
+    def prepare_removal(self, member: NodeId) -> str:
+        """Mark a voter as draining. Returns the reason why its removal must wait for that, or "".
+
+        The removal commits later. Meanwhile, a new keyspace or the first bucket could give the member the only copy
+        of a key.
+        """
+        catalog, members = self._catalog, self._catalog.meta.members
+        node = catalog.query(FindNode(member))
+        if node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
+            return ""
+        others = Members(tuple([each for each in members.everyone() if each != member]))
+        if catalog.query(ReadStatus()).cluster_version < VERSION_12 or self._member_change_refusal(others):
+            return ""  # Older members know no draining, and a removal that will be refused must change nothing.
+        catalog.propose(Request(encode(SetNodeState(member, NodeState.DRAINING))), lambda reply, error: None)
+        return f"member {member:x} may still get new data; nothing was removed; try again"
 
     def _member_change_refusal(self, members: Members) -> str:
         """The reason why these can't be the members now, or "". A removed member may be switched off at any time."""

@@ -21,7 +21,7 @@ from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
 from ostraka.model.requests import Members
 from ostraka.node.host_core import HostCore
 from ostraka.node.snapshots.state_location import members_stored, stored_descriptor
-from ostraka.storage.identity import REJOIN_ADVICE, Identity, read_identity
+from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, Identity, read_identity
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.wal import Replay, Wal, has_all_records
 
@@ -50,7 +50,7 @@ def open_log(
         for group_id, kept in copy.groups.items():
             if not kept.can_recover_log:
                 raise Corruption(f"{damage}; {REJOIN_ADVICE}") from damage
-            require_other_quorum(host, group_id, found.member, damage)
+            require_other_quorum(host, copy, group_id, found.member, damage)
         again = all(kept.log_damage for kept in copy.groups.values())
         for group_id, kept in copy.groups.items():
             copy.keep(group_id, msgspec.structs.replace(kept, log_damage=kept.log_damage or str(damage)))
@@ -76,26 +76,28 @@ def _detect_lost_states(host: HostCore, copy: HardStates, own_id: NodeId, replay
     for group_id in empty:
         kept = copy.groups[group_id]
         if kept.can_recover_log and not kept.log_damage:
-            require_other_quorum(host, group_id, own_id, damage)
+            require_other_quorum(host, copy, group_id, own_id, damage)
             copy.keep(group_id, msgspec.structs.replace(kept, log_damage=str(damage)))
 
 
-def require_other_quorum(host: HostCore, group_id: GroupId, own_id: NodeId, damage: Corruption) -> None:
+def require_other_quorum(
+    host: HostCore, copy: HardStates, group_id: GroupId, own_id: NodeId, damage: Corruption
+) -> None:
     """Raise Corruption if this is the default group, and the other members can't elect a leader to recover from."""
     if group_id != DEFAULT_GROUP:
         return
-    members = _members(host) or Members(tuple(host.initial_addresses))
+    members = copy.members or _members(host) or Members(tuple(host.initial_addresses))
     if not has_quorum_without(members, own_id):
         raise Corruption(
-            f"{damage}; the other members are no quorum, so this member can't recover its log from them: restore "
-            "its data directory from a backup, or save all undamaged records with `ostraka recover`"
+            f"{damage}; the other members are no quorum, so this member can't recover its log from them: "
+            f"{RECOVER_ADVICE}"
         ) from damage
 
 
-def has_quorum_without(members: Members, node: NodeId) -> bool:
+def has_quorum_without(members: Members, *nodes: NodeId) -> bool:
     if set(members.outgoing).isdisjoint(members.voters):  # Multi-Paxos lists only those that leave.
         members = Members(members.voters)
-    return quorum_of(members)({*members.voters, *members.outgoing} - {node})
+    return quorum_of(members)({*members.voters, *members.outgoing} - {*nodes})
 
 
 def _members(host: HostCore) -> Members | None:

@@ -20,14 +20,26 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka import __version__
-from ostraka.database.commands import VERSION_12, AddNode, Failure, ListNodes, ReadStatus, decode_reply, encode
+from ostraka.database.commands import (
+    VERSION_12,
+    AddNode,
+    Command,
+    Failure,
+    ListNodes,
+    ReadStatus,
+    UpdateNode,
+    decode_reply,
+    encode,
+)
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.model.requests import Request
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, is_new
 from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, CorruptionChecks, ServerConfig
 from ostraka.server.rpc.member import Member
-from ostraka.transport.urls import endpoint
+from ostraka.storage.identity import read_identity
+from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.transport.urls import endpoint, same_endpoints
 from ostraka.transport.wire import RosterMember
 
 MIN_RESTART_DELAY: Final = 0.5  # Seconds. Doubled while a process ends again within `MAX_RESTART_DELAY`.
@@ -77,6 +89,7 @@ class Processes:
         """`dashboard`: the server's `MakeDashboard`. Raises ConfigurationError."""
         self._member: Final = member
         self._dashboard: Final = dashboard
+        self._peer_urls: Final = config.initial_advertise_peer_urls
         self._tasks: list[asyncio.Task[None]] = []
         self._configs: Final[list[ServerConfig]] = []
         for number in range(2, MAX_PROCESSES + 1):
@@ -91,6 +104,7 @@ class Processes:
 
     def start(self) -> None:
         self._tasks = [asyncio.create_task(self._supervise(each)) for each in self._configs]
+        self._tasks += [asyncio.create_task(self._record_address(each)) for each in self._configs if not is_new(each)]
         for task in self._tasks:
             task.add_done_callback(lambda ended: ended.cancelled() or ended.result())  # A fault stops the server.
 
@@ -126,15 +140,42 @@ class Processes:
                 raise Unavailable(f"it needs command version {VERSION_12}, so all members must be upgraded and running")
             await asyncio.sleep(MIN_RESTART_DELAY)
         node = new_node(config, member.id)
+        await self._execute(AddNode(node))
+        members = [each for each in group.query(ListNodes()) if each.is_member and each.peer_urls]
+        roster = tuple([RosterMember(each.id, each.name, each.peer_urls) for each in members])
+        return JoinInfo(member.cluster_id, roster, node=node)
+
+    async def _record_address(self, config: ServerConfig) -> None:
+        """Give the node of a process its new peer address, if it has one, once the cluster knows this server's.
+
+        So a copy of this server at another address can't take over the nodes of the original.
+        """
+        member = self._member
+        while True:
+            try:
+                identity = read_identity(DirectoryFiles(config.data_dir))
+                nodes = {each.id: each for each in member.group.query(ListNodes())}
+                own, node = nodes.get(member.id), nodes.get(identity.member if identity else 0)
+                if node and same_endpoints(node.peer_urls, config.initial_advertise_peer_urls):
+                    return
+                if own and node and node.machine == own.id and same_endpoints(own.peer_urls, self._peer_urls):
+                    await self._execute(UpdateNode(replace(node, peer_urls=config.initial_advertise_peer_urls)))
+            except Refused as error:
+                log.warning("the process %s can't change its address: %s", config.name, error)
+                await asyncio.sleep(MAX_RESTART_DELAY)
+            except (OstrakaError, OSError):
+                pass  # There is no leader yet, or the process itself reports the problem of its directory.
+            await asyncio.sleep(MIN_RESTART_DELAY)
+
+    async def _execute(self, command: Command) -> None:
+        """Raises Refused, and other OstrakaErrors."""
+        group = self._member.group
         answers: asyncio.Queue[bytes | OstrakaError] = asyncio.Queue()
-        group.propose(Request(encode(AddNode(node))), lambda reply, error: answers.put_nowait(error or reply or b""))
+        group.propose(Request(encode(command)), lambda reply, error: answers.put_nowait(error or reply or b""))
         if isinstance(answer := await answers.get(), OstrakaError):
             raise answer
         if isinstance(done := decode_reply(answer), Failure):
             raise Refused(done.message)
-        members = [each for each in group.query(ListNodes()) if each.is_member and each.peer_urls]
-        roster = tuple([RosterMember(each.id, each.name, each.peer_urls) for each in members])
-        return JoinInfo(member.cluster_id, roster, node=node)
 
     async def _run(self, config: ServerConfig, joined: JoinInfo | None) -> int:
         """Run a process until it ends. Returns its exit code."""

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 JOIN_TIMEOUT: Final = 60.0  # Seconds in which a new member must get the list of members.
 JOIN_RETRY_INTERVAL: Final = 0.5
 REMOVED_FILE: Final = "removed"  # The file that marks the data directory of a removed member.
+_PROVEN: Final = "proven by signatures\n"  # Its second line with PBFT. Earlier releases believed any refusal.
 
 log = logging.getLogger("ostraka.server")
 
@@ -271,28 +272,28 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
 
 
 def _check_data_node(config: ServerConfig, found: Identity, birth: Birth) -> None:
-    """A data node keeps its address for life. Otherwise a copy of its disk could vote beside it."""
-    owner, here = f"{config.data_dir} belongs to {birth.name} ({found.member:x})", birth.peer_urls[found.member]
+    """A node keeps its kind for life. `NodeRegistration` checks the address of a data node."""
+    owner = f"{config.data_dir} belongs to {birth.name} ({found.member:x})"
     if not birth.machine:
         raise WrongIdentity(f"{owner}, which is a member: leave out --join, or give another --data-dir")
     if not config.is_data_node:
         raise WrongIdentity(f"{owner}, which is a data node: give --join, or another --data-dir")
-    if {*map(endpoint, here)} != {*map(endpoint, config.initial_advertise_peer_urls)}:
-        raise WrongIdentity(
-            f"{owner} at {','.join(here)}, and a data node keeps its peer address: give that one, or join with an "
-            "empty --data-dir as a new node"
-        )
 
 
 def refuse_removed(config: ServerConfig) -> None:
     """Raise Removed if the directory is that of a member that was removed."""
     note = config.data_dir / REMOVED_FILE
-    if note.exists():
-        again = "let it join again" if config.is_data_node else "add it as a new member with `ostraka member add`"
-        raise Removed(
-            f"{config.data_dir}: {note.read_text().strip()}, and never comes back under its old id; remove the "
-            f"directory, and {again}"
-        )
+    if not note.exists():
+        return
+    reason, _, proof = note.read_text().partition("\n")
+    if config.node_key is not None and proof != _PROVEN:
+        log.warning("%s is ignored, since it rests on one member's word: the other members are asked again", note)
+        note.unlink()
+        return
+    again = "let it join again" if config.is_data_node else "add it as a new member with `ostraka member add`"
+    raise Removed(
+        f"{config.data_dir}: {reason}, and never comes back under its old id; remove the directory, and {again}"
+    )
 
 
 def record_removal(config: ServerConfig, reason: str) -> None:
@@ -300,7 +301,7 @@ def record_removal(config: ServerConfig, reason: str) -> None:
 
     Safety does not depend on it: the other members would refuse this one.
     """
-    (config.data_dir / REMOVED_FILE).write_text(f"{reason}\n")
+    (config.data_dir / REMOVED_FILE).write_text(f"{reason}\n{_PROVEN if config.node_key else ''}")
 
 
 def initial_addresses(birth: Birth) -> Mapping[NodeId, str]:

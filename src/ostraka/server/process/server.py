@@ -55,6 +55,8 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import SESSION_KEY_BYTES, Buckets
 from ostraka.node.keyspaces.sharded import Keyspaces
 from ostraka.node.metrics import NodeMetrics
+from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.node.refusals import SignedRefusals
 from ostraka.node.signing import Signer
 from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.auth.simple_tokens import SimpleTokens
@@ -95,7 +97,7 @@ from ostraka.server.tasks.member_lifecycle import (
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk, ThreadDisk
 from ostraka.storage.identity import FILE as IDENTITY
-from ostraka.storage.identity import Identity
+from ostraka.storage.identity import RECOVER_ADVICE, Identity
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
 from ostraka.storage.log.wal import has_all_records, require_known_format
@@ -222,8 +224,9 @@ class Server:
         identity, birth = bootstrap.load_or_create_identity(config, disk, self._dice, self._joined, keys)
         self._addresses = bootstrap.initial_addresses(birth)
         require_known_format(disk)  # Check all formats before the table is opened, since that writes.
-        HardStates(disk)
-        self._store = store = self._open_table(disk, birth)
+        members = HardStates(disk).members or Configuration(tuple(self._addresses))
+        can_refill = config.is_data_node or has_quorum_without(members, identity.member)
+        self._store = store = self._open_table(disk, birth, can_refill)
         self._closers.append(store.close)
         network = TcpNetwork(loop, hello_of(config, *identity), peers, self._admit, self.clock.call_last, credentials)
         network.with_tls, network.also_plain = self._tls_sockets, self._plain_sockets
@@ -233,6 +236,7 @@ class Server:
         self._node = describe(config, identity.member, identity.disk, birth.machine)
         self._network = network
         self._open_groups(birth)
+        self._registration = NodeRegistration(self.host, self.group, self._node)
         self._connect_network(network)
         self._make_services(network)
         if config.process == 1 and self._has_processes:
@@ -282,6 +286,8 @@ class Server:
             self.lifecycle.has_only_tls = network.has_only_tls
         network.has_data = lambda: self._directory.probation is None
         network.has_registered_disk = partial(has_registered_disk, self.host, self.group)
+        if self.group.byzantine:
+            network.refusals = SignedRefusals(self.group)
         network.was_removed = partial(was_removed, self.host, self.group)
         if network.was_removed(self._node.id):
             raise self._removed()
@@ -308,7 +314,7 @@ class Server:
         self._closers.append(disk.close)
         return disk
 
-    def _open_table(self, disk: Disk, birth: Birth) -> RocksStore:
+    def _open_table(self, disk: Disk, birth: Birth, can_refill: bool) -> RocksStore:
         """Open the table. A damaged one is set aside for a new one if the log or the other members can fill it."""
         path = self.config.data_dir / TABLE_DIRECTORY
         files = reserved_files(self._open_files) * 4 // 5
@@ -325,10 +331,10 @@ class Server:
         try:
             return make()
         except Corruption as damage:
-            if not self._can_refill() and (birth.index or not has_all_records(disk)):
+            if not can_refill and (birth.index or not has_all_records(disk)):
                 raise Corruption(
                     f"{damage}; it can't be rebuilt, because the log does not have all entries, and there is no quorum "
-                    "without this member: restore the data directory from a backup"
+                    f"without this member: {RECOVER_ADVICE}"
                 ) from damage
             kept = (
                 f"{damage}: the damaged table is kept as {set_aside(path)}, and a new one is filled from the log or "
@@ -336,10 +342,6 @@ class Server:
             )
         log.warning("%s", kept)
         return make()  # Within the `except` block, the error would still keep the damaged table open.
-
-    def _can_refill(self) -> bool:
-        """True if the other members are a quorum, so that this one can get a lost table from them."""
-        return len(self._addresses) >= 3 or self.config.is_data_node
 
     def _make_host(self, identity: Identity, disk: Disk, store: Store, network: Network, signer: Signer | None) -> Host:
         host = Host(
@@ -385,7 +387,7 @@ class Server:
             pause_after_reads=scheduler.pause_after_reads,
         )
         self._configure_logins()
-        repair = partial(mark_damaged, config.data_dir / TABLE_DIRECTORY) if self._can_refill() else None
+        repair = partial(mark_damaged, config.data_dir / TABLE_DIRECTORY)
         self.corruption_check = CorruptionCheck(self.member, checks, repair)
         self._regular_backups = self._make_regular_backups()
         watch = Watch(self.member, config.watch_progress_interval)
@@ -546,7 +548,7 @@ class Server:
         reserves = disk_space.Reserves(self.config.directories, self.disk.run_later)
         disk_space.DiskSpaceMonitor(self.member, self._free_bytes, reserves, self._scale).start()
         if self._follower is not None:
-            NodeRegistration(self.host, self.group, self._node).start(self._serve_clients)
+            self._registration.start(self._serve_clients)
         if self.config.process > 1:
             await self._share_ports()
         await self.listener.start(
@@ -619,7 +621,7 @@ class Server:
         if refused is not None:
             self.stop(f"the cluster refuses this member: {refused.message}")
         else:
-            NodeRegistration(self.host, self.group, self._node).start()
+            self._registration.start()
             self._await_vote()
 
     def _await_vote(self) -> None:

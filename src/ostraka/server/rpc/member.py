@@ -121,6 +121,8 @@ class Member:
         """The reason why this member does not serve clients yet; "" if it does."""
         if self.ready:
             return ""
+        if self.host.links.is_passive:
+            return "this node waits until the cluster knows its new peer address: see `ostraka node update`"
         if not self.group.leader:
             return "this member has no state yet, and waits until it knows a leader"
         if self.is_learner:

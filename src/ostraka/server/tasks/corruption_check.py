@@ -3,7 +3,7 @@
 The command `CompareStates` makes each member hash its replicated rows, in their state after this log entry. Each member
 then reports its hash in the log, so all members see all hashes. The state of a member whose hash differs from that of a
 majority is wrong. Such a member marks its table as damaged and stops. Its next start fills a new table from the log or
-from the other members. If it can't do that, or if no majority agrees, the alarm CORRUPT is raised, as in etcd.
+from the other members. If no majority agrees, the alarm CORRUPT is raised, as in etcd.
 
 Depending on the flags, checks run at an interval, after compactions, and when a member starts. In the last case, the
 member serves clients only after the comparison.
@@ -50,8 +50,8 @@ log = logging.getLogger("ostraka.server")
 class CorruptionCheck:
     """Compares this member's state with those of the others."""
 
-    def __init__(self, member: Member, times: CorruptionChecks, repair: Callable[[str], StorageError] | None) -> None:
-        """`repair` marks the table as damaged, and returns the error to stop with. None: no repair is possible."""
+    def __init__(self, member: Member, times: CorruptionChecks, repair: Callable[[str], StorageError]) -> None:
+        """`repair` marks the table as damaged, and returns the error to stop with."""
         self._member: Final = member
         self._times: Final = times
         self._repair: Final = repair
@@ -161,24 +161,15 @@ class CorruptionCheck:
             if own == right:
                 self._end_first_check()
             else:
-                self._found_damage(
-                    f"the state after log entry {self._index} differs from that of {count} other members"
-                )
+                # The majority that agrees is a quorum, so it can fill a new table.
+                reason = f"the state after log entry {self._index} differs from that of {count} other members"
+                member.host.clock.call_soon(lambda: member.host.fail(self._repair(reason)))
         elif votes.total() == len(voters):
-            self._raise_alarm(0, f"the members' states after log entry {self._index} differ, and no majority agrees")
+            self._raise_alarm(f"the members' states after log entry {self._index} differ, and no majority agrees")
 
-    def _found_damage(self, reason: str) -> None:
-        if self._repair is None:
-            self._raise_alarm(self._member.id, reason)
-        else:
-            self._member.host.clock.call_soon(partial(self._stop, self._repair, reason))
-
-    def _stop(self, repair: Callable[[str], StorageError], reason: str) -> None:
-        self._member.host.fail(repair(reason))
-
-    def _raise_alarm(self, member: NodeId, reason: str) -> None:
+    def _raise_alarm(self, reason: str) -> None:
         log.critical("%s: writes are refused until `etcdctl alarm disarm`", reason)
-        self._propose(SetAlarm(member, AlarmKind.CORRUPT, True, self._index))
+        self._propose(SetAlarm(0, AlarmKind.CORRUPT, True, self._index))
 
     def _propose(self, command: Command) -> None:
         self._member.group.propose(Request(encode(command)), partial(self._answered, command))

@@ -25,6 +25,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.node.refusals import SignedRefusals
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
 from ostraka.simulation.cluster.computer import Computer, Crashed
@@ -207,6 +208,8 @@ class SimulatedMember:
             host.log.own.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
         if host.log.wal.torn:
             computer.count("a torn tail cut")
+        if group.byzantine:
+            endpoint.refusals = SignedRefusals(group)
         endpoint.was_removed = partial(was_removed, host, group)
         endpoint.disk_conflict = partial(disk_conflict, host, group)
         if self.is_member:
@@ -221,8 +224,9 @@ class SimulatedMember:
         self._world.damage_limits.began(self.node)
         self._world.data_nodes.check_copy(self.node, group)
         group.on_installed.append(partial(self._world.data_nodes.check_copy, self.node, group))
+        registration = NodeRegistration(host, group, self.describe())
         host.start(CatalogDirectory(host, group, host.initial_addresses))
-        NodeRegistration(host, group, self.describe()).start()
+        registration.start()
 
     def _start_member(self, host: Host, group: Group, birth: Birth) -> None:
         def registered(refused: object) -> None:

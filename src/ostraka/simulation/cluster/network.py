@@ -19,7 +19,8 @@ from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
-from ostraka.transport.network import Channel, Receiver
+from ostraka.transport.network import Channel, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.wire import refusal_statement
 
 Link = tuple[NodeId, NodeId]
 """One direction between two nodes: (sender, receiver). A traitor's twin has the negative id of the traitor."""
@@ -162,12 +163,12 @@ class SimulatedNetwork:
         if peer.was_removed(node.id):
             if (peer.node, node.node) not in self._cut and peer.id in node.peers:
                 delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay)
-                self._world.at(self._world.now + delay, partial(node.post, lambda receiver: receiver.expelled()))
+                self._world.at(self._world.now + delay, partial(node.refused_by, peer))
         elif self._may_connect(node, peer):
             reason = peer.refusal_of(node)
             if reason and (peer.node, node.node) not in self._cut:
                 delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay)
-                self._world.at(self._world.now + delay, partial(node.post, lambda receiver: receiver.disowned(reason)))
+                self._world.at(self._world.now + delay, partial(node.refused_by, peer, reason))
             elif not reason and not node.refusal_of(peer):
                 self._notify(link, up=True)
 
@@ -301,6 +302,7 @@ class Endpoint:
         self.peers: Set[NodeId] = frozenset()
         self.addresses: Set[NodeId] = frozenset()  # Peers whose addresses this process knows.
         self.was_removed: Callable[[NodeId], bool] = lambda node: False
+        self.refusals: Refusals = TrustedRefusals()
         self.disk_conflict: Callable[[NodeId, int], str] = lambda node, disk: ""
         self.accepted: Final[set[Endpoint]] = set()  # Peers whose disks have been checked.
         self._receiver: Receiver | None = None
@@ -326,6 +328,16 @@ class Endpoint:
         A process with a newer configuration is accepted, too: it may be a new member.
         """
         return other.id in self.peers or (other._configured > self._configured and self.id in other.peers)
+
+    def refused_by(self, peer: Endpoint, disk_conflict: str = "") -> None:
+        """Receive a peer's refusal: of this process's disk, or else because its node was removed."""
+        statement = refusal_statement(self.id, self.disk, removed=not disk_conflict)
+
+        def confirm(receiver: Receiver) -> None:
+            stop = partial(receiver.disowned, disk_conflict) if disk_conflict else receiver.expelled
+            self.refusals.confirm(peer.id, statement, peer.refusals.sign(statement), stop)
+
+        self.post(confirm)
 
     def refusal_of(self, other: Endpoint) -> str:
         """The reason to refuse a peer because of its disk; "": no reason. Each pair of processes is checked once."""

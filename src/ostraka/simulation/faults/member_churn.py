@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from ostraka.consensus.quorum import weak
 from ostraka.database.cluster.members import signer_id
 from ostraka.database.commands import AddMember, encode
 from ostraka.errors import OstrakaError
@@ -86,15 +87,16 @@ class MemberChurn:
         self._world.remove_node(node)
 
     def unreachable(self) -> list[NodeId]:
-        """Removed nodes whose peers have all gone, so that no peer can tell them about their removal.
+        """Removed nodes that know too few present members to learn of their removal.
 
         A human operator would stop these nodes.
         """
-        world = self._world
-        members = set(self.members.everyone())
-        return [
-            node for node in sorted(self.removed & set(world.nodes)) if not members & set(world.network.peers_of(node))
-        ]
+        return [node for node in sorted(self.removed & set(self._world.nodes)) if not self._can_be_told(node)]
+
+    def _can_be_told(self, node: NodeId) -> bool:
+        peers = set(self.members.everyone()).intersection(self._world.network.peers_of(node))
+        group = self._world.members[node].group
+        return weak(group.status().members.voters)(peers) if group is not None and group.byzantine else bool(peers)
 
     # Methods that `faults.MemberChanges` calls.
 

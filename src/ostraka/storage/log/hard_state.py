@@ -1,11 +1,12 @@
 """A second copy of each group's hard state (terms and votes), beside the write-ahead log.
 
 Both copies must be durable before a message that depends on them is sent. So if one copy is damaged, the other still
-has the promised terms and votes. The file changes only with a term or a vote. It is always replaced as a whole, so it
+has the promised terms and votes. The file changes rarely. It is always replaced as a whole, so it
 is never torn.
 
 For a group that recovers its log (`consensus.raft.log_recovery`), the file also says what was damaged. It also has the
-generation of the log (`node.recovery.rollback`), and the tombstone of deleted replicas (`node.keyspaces.holdings`).
+generation of the log (`node.recovery.rollback`), the tombstone of deleted replicas (`node.keyspaces.holdings`), and the
+cluster's members, which decide if a lost table can be filled again (`node.recovery.log_damage`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import msgspec
 
 from ostraka.errors import Corruption, NewerFormat
 from ostraka.model.ids import GroupId
+from ostraka.model.requests import Members
 from ostraka.storage.disk import Disk, Done, Files, read_whole
 from ostraka.storage.identity import Identity, version_in
 
@@ -40,6 +42,7 @@ class _Content(msgspec.Struct, frozen=True, array_like=True):
     groups: dict[GroupId, Kept]
     generation: int = 0
     tombstone: int = 0
+    members: Members | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -57,6 +60,7 @@ class HardStates:
         self.generation = 0  # Rises whenever the log has lost records. It is lost with this file.
         self.saved_generation = 0  # The durable generation.
         self.tombstone = 0  # The version of the placements by which this node has last deleted a replica.
+        self.members: Members | None = None  # Those of the default group. Earlier releases did not store them.
         self._saving = False
         self._under_way = 0  # The first log record that waits for the save in progress; 0: none.
         self._next = 0  # The first log record that waits for the next save; 0: none.
@@ -67,7 +71,7 @@ class HardStates:
         except Corruption as damage:
             self.damage = str(damage)
         else:
-            self._owner, self.tombstone = content.disk, content.tombstone
+            self._owner, self.tombstone, self.members = content.disk, content.tombstone, content.members
             self.groups.update(content.groups)
             self.generation = self.saved_generation = content.generation
 
@@ -76,7 +80,7 @@ class HardStates:
         if self._owner != identity.disk:
             self.damage = self.damage or f"{FILE} is that of disk {self._owner:016x}"
             self.groups.clear()
-            self._owner, self.tombstone = identity.disk, 0
+            self._owner, self.tombstone, self.members = identity.disk, 0, None
 
     def keep(self, group: GroupId, kept: Kept) -> None:
         """Change a group's hard state. It is durable after the next `save`."""
@@ -91,6 +95,10 @@ class HardStates:
     def keep_tombstone(self, version: int) -> None:
         """Change the tombstone. It is durable after the next `save`."""
         self.tombstone, self.dirty = version, True
+
+    def keep_members(self, members: Members) -> None:
+        """Change the members. They are durable after the next `save`."""
+        self.members, self.dirty = members, True
 
     def forget(self, group: GroupId) -> None:
         """Remove the hard state of a deleted group."""
@@ -153,7 +161,8 @@ class HardStates:
         self.saved_generation = self.generation
 
     def _encoded(self) -> bytes:
-        text = _HEAD + b"%d\n" % FORMAT + _encode(_Content(self._owner, self.groups, self.generation, self.tombstone))
+        content = _Content(self._owner, self.groups, self.generation, self.tombstone, self.members)
+        text = _HEAD + b"%d\n" % FORMAT + _encode(content)
         return text + b"%08x\n" % google_crc32c.value(text)
 
 

@@ -33,13 +33,14 @@ def log_directory(data_dir: Path) -> Path:
 def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
     """The directory for the log: `wal_dir`, or `data_dir` if the log of an existing member is still there.
 
-    The versions before `--wal-dir` was implemented accepted the flag, and kept the log in the data directory. Raises
+    A restore without `--wal-dir` leaves the log there, and so did the versions that ignored the flag. Raises
     ConfigurationError if an existing member has no log there, or if a new member finds another log. Raises OSError.
     """
     exists, known = (data_dir / identity.FILE).exists(), log_directory(data_dir)
     if exists and wal_dir != data_dir and _has_log(data_dir):
         if _has_log(wal_dir):
             raise ConfigurationError(f"--wal-dir: {data_dir} and {wal_dir} both have a log: move one of them away")
+        make_directories(wal_dir)
         log.warning(
             "--wal-dir has no effect yet, because the log of this member is still in %s: to move it, stop the member, "
             "and run: mv %s/wal-* %s/",

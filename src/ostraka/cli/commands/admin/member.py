@@ -31,6 +31,8 @@ from ostraka.transport.urls import listen_url
 MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITSELF.message)
 """Errors of a PBFT member that mean: request the same change from another member, too."""
 
+_LIST_NODES = "/ostraka.v1.Nodes/List"
+
 
 def members(arguments: Sequence[str]) -> int:
     """Run `ostraka members`. Returns the exit code."""
@@ -84,16 +86,22 @@ def remove(arguments: Sequence[str]) -> int:
     )
 
 
-def update(arguments: Sequence[str]) -> int:
+def update(arguments: Sequence[str], kind: str = "member") -> int:
     """Run `ostraka member update MEMBER --peer-urls URL,…`. Returns the exit code."""
     return _change_one(
         arguments,
         "update",
-        "Change the URLs by which other members reach a member.",
+        "Change the URLs by which other nodes reach a member or a data node. Its further processes follow it.",
         lambda node, options: etcd.MemberUpdateRequest(ID=node, peerURLs=options.peer_urls),
-        "member {:x} is updated",
+        kind + " {:x} is updated",
         _add_urls,
+        kind,
     )
+
+
+def update_node(arguments: Sequence[str]) -> int:
+    """Run `ostraka node update NODE --peer-urls URL,…`. Returns the exit code."""
+    return update(arguments, "node")
 
 
 def promote(arguments: Sequence[str]) -> int:
@@ -136,24 +144,27 @@ def find_leader(options: argparse.Namespace) -> str:
     raise ValueError(f"the leader is not among {', '.join(options.endpoints)}: give the endpoints of all members")
 
 
-def find_member(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> int:
-    """The id of the member that the command line names. `endpoints`: default: all. Raises ValueError, OstrakaError."""
+def find_member(options: argparse.Namespace, endpoints: Sequence[str] = (), kind: str = "member") -> int:
+    """The id of the member that the command line names. Raises ValueError, OstrakaError.
+
+    `endpoints`: default: all. `kind`: "node" includes data nodes.
+    """
     wanted: str = options.member
     with open_client(options, endpoints) as client:
-        found = client.members()
+        found = client.members() if kind == "member" else client.call(_LIST_NODES, etcd.NodeListRequest()).nodes
     named = [each.id for each in found if each.name == wanted]
     if len(named) > 1:
         ids = ", ".join(f"{node:x}" for node in named)
-        raise ValueError(f"{len(named)} members have the name {wanted} ({ids}): give an id")
+        raise ValueError(f"{len(named)} {kind}s have the name {wanted} ({ids}): give an id")
     if named:
         return named[0]
     try:
         node = int(wanted, 16)
     except ValueError:
         listed = ", ".join(f"{each.id:x} {each.name}".strip() for each in found)
-        raise ValueError(f"there is no member {wanted!r}; the members are {listed}") from None
+        raise ValueError(f"there is no {kind} {wanted!r}; the {kind}s are {listed}") from None
     if not 0 <= node < 1 << 64:
-        raise ValueError(f"{wanted} is not the id of a member: ids have at most 16 digits")
+        raise ValueError(f"{wanted} is not the id of a {kind}: ids have at most 16 digits")
     return node
 
 
@@ -164,27 +175,28 @@ def _change_one(
     request: Callable[[int, argparse.Namespace], Any],
     result: str,
     add_arguments: Callable[[argparse.ArgumentParser], None] = lambda parser: None,
+    kind: str = "member",
 ) -> int:
     """Run a command that changes one existing member.
 
     `request`: makes the request from the member's id and the options. `result`: the line to print, with the id.
     """
-    parser = command_parser(f"member {name}", description)
-    parser.add_argument("member", help="its name, or its id from `ostraka members`")
+    parser = command_parser(f"{kind} {name}", description)
+    parser.add_argument("member", metavar=kind, help=f"its name, or its id from `ostraka {kind}s`")
     add_arguments(parser)
     options = parser.parse_args(arguments)
     node = 0
 
     def request_to(endpoints: Sequence[str]) -> Any:
         nonlocal node
-        node = find_member(options, endpoints)
+        node = find_member(options, endpoints, kind)
         return request(node, options)
 
     try:
         path = f"/etcdserverpb.Cluster/Member{name.capitalize()}"
         return _change(options, path, request_to, lambda reply: [result.format(node)])
     except ValueError as error:
-        print(printable(f"ostraka member {name}: {error}"), file=sys.stderr)
+        print(printable(f"ostraka {kind} {name}: {error}"), file=sys.stderr)
         return NOT_DONE
 
 

@@ -15,9 +15,11 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ostraka.database import error_messages
 from ostraka.database.cluster.members import MembershipStatus, signer_id
-from ostraka.database.commands import AddMember, Command, Failure, UpdateMember, decode_reply, encode
+from ostraka.database.commands import AddMember, Command, Failure, Node, UpdateMember, UpdateNode, decode_reply, encode
 from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Members, Request
@@ -27,6 +29,7 @@ from ostraka.server.rpc.calls import refusal_for_error
 from ostraka.server.tasks.member_lifecycle import MembershipView, may_promote, membership_view
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
+from ostraka.transport.urls import same_endpoints
 
 BAD_URLS: Final[Refusal] = (Status.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
 MEMBER_NOT_FOUND: Final[Refusal] = (Status.NOT_FOUND, error_messages.MEMBER_NOT_FOUND.message)
@@ -59,6 +62,10 @@ KEY_TAKEN: Final[Refusal] = (
 ASK_ANOTHER_MEMBER: Final[Refusal] = (
     Status.UNAVAILABLE,
     "ostraka: members may lie, so more of them than could must be asked for this: ask another one the same, soon",
+)
+FOLLOWS_ITS_SERVER: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: a further process gets its address from its server: update the first process; nothing was done",
 )
 UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
 
@@ -334,6 +341,24 @@ class MemberUpdate(MemberChange):
 
     def target(self, view: MembershipView) -> Members:
         return view.configuration
+
+
+class DataNodeUpdate(MemberUpdate):
+    """Change a data node's peer URLs: see `node.catalog.registration`."""
+
+    def _recorded(self) -> Node:
+        return self.host.links.directory.data_nodes[self.node]
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        if self.node in self.host.links.directory.removed:
+            return MEMBER_NOT_FOUND
+        return None if self._recorded().machine == self.node else FOLLOWS_ITS_SERVER
+
+    def is_done(self, view: MembershipView) -> bool:
+        return same_endpoints(self._recorded().peer_urls, self.peer_urls)
+
+    def preparation(self) -> Command:
+        return UpdateNode(replace(self._recorded(), peer_urls=self.peer_urls))
 
 
 def _is_of_data_node(host: Host, peer_urls: tuple[str, ...]) -> bool:

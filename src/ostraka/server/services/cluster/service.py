@@ -19,6 +19,7 @@ from ostraka.server.rpc.steps import CallRefused, ReadIndex, Result, Steps, Wait
 from ostraka.server.services.cluster.member_changes import (
     BAD_URLS,
     Answer,
+    DataNodeUpdate,
     MemberAdd,
     MemberAddWithKey,
     MemberChange,
@@ -111,7 +112,8 @@ class Cluster:
         return change
 
     def _update(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
-        return MemberUpdate(self.member.host, self.member.group, ask.ID, _urls(ask.peerURLs), answer)
+        kind = DataNodeUpdate if ask.ID in self.member.host.links.directory.data_nodes else MemberUpdate
+        return kind(self.member.host, self.member.group, ask.ID, _urls(ask.peerURLs), answer)
 
     def _promote(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
         return MemberPromote(self.member.host, self.member.group, ask.ID, answer)

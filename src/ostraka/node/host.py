@@ -183,10 +183,10 @@ class Host(HostCore):
     def _copy_members(self) -> bool:
         """Keep the cluster's members outside of the table, too. Returns True if they have changed."""
         group, copy = self.groups.get(DEFAULT_GROUP), self.log.hard_states
-        if group is None or not group.can_recover_log or group.meta.members == copy.members:
-            return False
-        if not group.meta.members.voters or (copy.members is not None and not group.applied):
+        if group is None or not group.can_recover_log or not group.applied or not group.meta.members.voters:
             return False  # An empty table knows only the first members.
+        if group.meta.members == (copy.members or Members(tuple(sorted(self.initial_addresses)))):
+            return False
         copy.keep_members(group.meta.members)
         return True
 

@@ -17,8 +17,8 @@ FILE: Final = "identity"
 FORMAT: Final = 1
 SYNC_POINTS: Final = ("identity.content", "identity.name")
 RECOVER_ADVICE: Final = (
-    "keep all data directories, stop all nodes, and give their directories to `ostraka recover`, which reports the "
-    "data that it can save"
+    "before you restore anything from a backup, stop all nodes, and give all their data directories to "
+    "`ostraka recover`, which may save newer data"
 )
 REJOIN_ADVICE: Final = "remove this member from the cluster, and add it anew with an empty data directory"
 RESTORE_ADVICE: Final = (

@@ -29,7 +29,7 @@ from ostraka.errors import OstrakaError, WrongIdentity
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.transport.urls import endpoint, same_endpoints
+from ostraka.transport.urls import same_endpoints
 
 
 class NodeRegistration:
@@ -44,13 +44,10 @@ class NodeRegistration:
         self._on_known: Callable[[], None] | None = None
         if not node.is_member:
             recorded: Node | None = group.query(FindNode(node.id))
-            url = host.initial_addresses[node.id] if recorded is None else ",".join(recorded.peer_urls)
-            if recorded is None:
-                host.links.is_passive = endpoint(url) not in map(endpoint, node.peer_urls)
-            else:
-                host.links.is_passive = not same_endpoints(recorded.peer_urls, node.peer_urls)
-            if host.links.is_passive:
-                host.say(_waiting_message(node, url))
+            urls = [host.initial_addresses.get(node.id, node.peer_urls[0])] if recorded is None else recorded.peer_urls
+            if not same_endpoints(urls, node.peer_urls[:1] if recorded is None else node.peer_urls):
+                host.links.is_passive = True
+                host.say(_waiting_message(node, ",".join(urls)))
 
     def start(self, on_known: Callable[[], None] | None = None) -> None:
         """`on_known` is called once the local catalog has this node. That needs no leader after the first start."""

@@ -12,11 +12,12 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from ostraka.database import commands, error_messages, txn
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.mvcc import UNREAD
+from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.ids import Index
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry, Request, unpack
@@ -218,7 +219,7 @@ class Replay:
 
 
 def is_same_outcome(found: Outcome, complete: Outcome) -> bool:
-    """True if the outcomes are equal, except that `found` may lack previous values, and results that nobody awaits.
+    """True if the outcomes are equal, except that `found` may lack previous values, and large results.
 
     See `model.machine.Change` and `Machine.apply`. The workloads check the replies that clients get.
     """
@@ -231,8 +232,24 @@ def is_same_outcome(found: Outcome, complete: Outcome) -> bool:
 
 def _are_same_replies(found: Sequence[Sequence[bytes]], complete: Sequence[Sequence[bytes]]) -> bool:
     return list(map(len, found)) == list(map(len, complete)) and all(
-        each in (reply, _OMITTED) for each, reply in zip(chain(*found), chain(*complete), strict=True)
+        each == reply or (each == _OMITTED and _result_bytes(commands.decode_reply(reply)) > SMALL_RESULT_BYTES)
+        for each, reply in zip(chain(*found), chain(*complete), strict=True)
     )
+
+
+def _result_bytes(result: object) -> int:
+    """The size of the keys and values in a reply, or in a part of it.
+
+    `results.Cost` overestimates some commands, such as a sorted range with a limit. The workloads keep those small.
+    """
+    match result:
+        case commands.KeyValue():
+            return PAIR_BYTES + len(result.key) + len(result.value)
+        case commands.Reply():
+            return _result_bytes(astuple(result))
+        case tuple():
+            return sum(map(_result_bytes, result))
+    return 0
 
 
 def _are_same_changes(found: Sequence[Change], complete: Sequence[Change]) -> bool:

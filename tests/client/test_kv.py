@@ -26,6 +26,7 @@ from ostraka.client import (
     Version,
 )
 from ostraka.errors import Refused
+from tests.own_process import in_own_process
 from tests.timeouts import FOR_BULK_WORK
 
 pytestmark = pytest.mark.process
@@ -181,6 +182,7 @@ def test_the_blocking_client(endpoint: str) -> None:
         assert client.range(prefix="t/", count_only=True).count == 400
 
 
+@in_own_process
 def test_clients_share_a_thread_and_the_last_one_ends_it(endpoint: str) -> None:
     before = threading.active_count()
     one, other = Client([endpoint]), Client([endpoint])

@@ -192,7 +192,11 @@ def test_random_commands_equal_the_reference_model(seed: int) -> None:
         Request(c.encode(command)) for command in (c.RegisterSession(1), c.ClusterVersion(11), c.UserAdd("root"))
     ]
     sessions, seen = [0, 0], set[str]()
-    for index in range(1, 250):
+    refusals = (errors.PERMISSION_DENIED, errors.AUTH_OLD_REVISION, errors.USER_EMPTY, errors.REPLY_OF_ANOTHER_USER)
+    must_see = {"PutDone", *(failure.message for failure in refusals)}
+    for index in range(1, 2500):
+        if index >= 250 and must_see <= seen:  # Some seeds enable the users late.
+            break
         outcome = store.database.apply(entry(index, tuple(requests), stamp=index * SECOND // 3), store.table)
         replay.entry(entry(index, tuple(requests), stamp=index * SECOND // 3), outcome)
         replies = [c.decode_reply(reply) for reply in outcome.replies[0]]
@@ -210,8 +214,7 @@ def test_random_commands_equal_the_reference_model(seed: int) -> None:
     assert digest_of(store.table) == store.database.digest(store.table)
     again = AuthState(TrackedTable(store.table))
     assert (again.users(), again.roles(), again.revision) == (auth.users(), auth.roles(), auth.revision)
-    must_see = (errors.PERMISSION_DENIED, errors.AUTH_OLD_REVISION, errors.USER_EMPTY, errors.REPLY_OF_ANOTHER_USER)
-    assert {"PutDone", *(failure.message for failure in must_see)} <= seen
+    assert must_see <= seen
 
 
 # ---- Repeated requests -----------------------------------------------------------------------------------------------

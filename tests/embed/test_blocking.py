@@ -11,8 +11,10 @@ import pytest
 import ostraka
 from ostraka.errors import NotExecuted
 from tests.embed.machines import Counter
+from tests.own_process import in_own_process
 
 
+@in_own_process
 def test_threads_share_a_member(tmp_path):
     counter = ostraka.blocking.replicate(Counter)
     with pytest.raises(NotExecuted, match="no running node"):

@@ -28,6 +28,7 @@ from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from ostraka.transport.tls import TlsConfig
 from tests.embed.addresses import free_addresses
 from tests.embed.machines import Counter, Groups, Notes
+from tests.own_process import in_own_process
 
 QUICK = Settings(heartbeat=20 * MILLISECOND, election_timeout=200 * MILLISECOND)
 
@@ -79,6 +80,7 @@ def test_a_call_that_members_could_not_send_one_another_is_refused(tmp_path):
     asyncio.run(run())
 
 
+@in_own_process
 def test_nothing_stays_open_after_a_close(tmp_path):
     async def run():
         async with Node(replicate(Counter), data_dir=tmp_path / "data") as node:
@@ -91,6 +93,7 @@ def test_nothing_stays_open_after_a_close(tmp_path):
     assert set(threading.enumerate()) == threads
 
 
+@in_own_process
 def test_a_start_that_fails_in_the_programs_own_code_leaves_nothing_open(tmp_path):
     """For example, in `upgrade_state`. The program can try again."""
 

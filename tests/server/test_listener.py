@@ -472,8 +472,8 @@ async def test_a_closed_connection_frees_its_memory_at_once(aborts):
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
         ask = etcd.RangeRequest(key=b"k", serializable=True)
+        gc.disable()  # Before the count, which may include the garbage of earlier tests.
         before = held_by_connections()
-        gc.disable()
         try:
             for _ in range(3):
                 client = await port.grpc()
@@ -483,8 +483,7 @@ async def test_a_closed_connection_frees_its_memory_at_once(aborts):
                 await port.until(lambda: any(protocol.unread_bytes for protocol in port.listener.grpc))
                 (next(iter(port.listener.grpc)).transport if aborts else client.writer.transport).abort()
                 await port.until(lambda: not port.listener.connections)
-            await asyncio.sleep(0.01)
-            assert held_by_connections() == before
+            await port.until(lambda: held_by_connections() == before)
         finally:
             gc.enable()
 

@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
-import gc
+import ctypes
 import mmap
 import random
 import sys
-from pathlib import Path
 
 import pytest
 
-from ostraka.server.process.allocator import release_unused_memory
 from ostraka.storage.index.index_pages import BUCKET_BYTES, END, IndexPages
 
 USED_BYTES = 8 << 20  # The total size of the large pages in a memory test.
-MARGIN_BYTES = USED_BYTES // 4  # The margin for the interpreter's own allocations.
 
-linux_only = pytest.mark.skipif(sys.platform != "linux", reason="reads the resident memory from /proc")
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="other kernels free memory later")
 
 
-def resident_bytes() -> int:
-    release_unused_memory()  # Otherwise, malloc may keep the temporary buffers of a write.
-    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
+def resident_bytes(pages: IndexPages) -> int:
+    """The memory that the kernel has given to the mappings of these pages: see mincore(2)."""
+    total = 0
+    for memory in pages._mappings.values():
+        flags = (ctypes.c_ubyte * (len(memory) // mmap.PAGESIZE + 1))()
+        start = ctypes.byref(ctypes.c_char.from_buffer(memory))
+        assert ctypes.CDLL(None).mincore(start, ctypes.c_size_t(len(memory)), flags) == 0
+        total += sum(flag & 1 for flag in flags) * mmap.PAGESIZE
+    return total
 
 
 def random_entries(chance: random.Random) -> bytes:
@@ -53,23 +56,21 @@ def test_the_pages_do_the_same_as_lists_of_buckets(count: int) -> None:
 
 @linux_only
 def test_a_large_page_among_thousands_of_small_ones_costs_only_its_own_size() -> None:
-    gc.collect()  # Otherwise, the garbage of earlier tests may be freed between two measurements.
-    start, pages = resident_bytes(), IndexPages(2000)
+    pages = IndexPages(2048)
     for page in range(pages.count):
         pages.write(page, [b"small"])
-    before = resident_bytes()
-    assert before - start < pages.count * BUCKET_BYTES + MARGIN_BYTES
+    assert resident_bytes(pages) == pages.count * BUCKET_BYTES
     pages.write(1000, [b"large"] * (USED_BYTES // BUCKET_BYTES))
-    assert resident_bytes() - before == pytest.approx(USED_BYTES, abs=MARGIN_BYTES)
+    assert resident_bytes(pages) == pages.count * BUCKET_BYTES + USED_BYTES
 
 
 @linux_only
 def test_a_size_that_no_page_has_any_more_takes_no_memory() -> None:
     """These pages are too small for the kernel to free them individually."""
-    start, pages = resident_bytes(), IndexPages(USED_BYTES // BUCKET_BYTES)
+    pages = IndexPages(USED_BYTES // BUCKET_BYTES)
     for page in range(pages.count):
         pages.write(page, [b"one", b"two"])
-    assert resident_bytes() - start < 2 * USED_BYTES + MARGIN_BYTES
+    assert resident_bytes(pages) == 2 * USED_BYTES
 
 
 @linux_only
@@ -78,14 +79,11 @@ def test_a_size_that_no_page_has_any_more_takes_no_memory() -> None:
     [(mmap.PAGESIZE, 2 * mmap.PAGESIZE), (mmap.PAGESIZE, BUCKET_BYTES), (1 << 17, 1 << 18), (1 << 18, 1 << 14)],
 )
 def test_a_page_that_changes_its_size_returns_its_former_memory(old_bytes: int, new_bytes: int) -> None:
-    """Each page is much smaller than the margin, because malloc may keep the temporary buffers of a write.
-
-    The first page keeps its size, so the mapping for this size stays.
-    """
+    """The first page keeps its size, so the mapping for this size stays."""
     pages = IndexPages(USED_BYTES // old_bytes)
     for page in range(pages.count):
         pages.write(page, [b"old"] * (old_bytes // BUCKET_BYTES))
-    before = resident_bytes()
+    assert resident_bytes(pages) == USED_BYTES
     for page in range(1, pages.count):
         pages.write(page, [b"new"] * (new_bytes // BUCKET_BYTES))
-    assert resident_bytes() - before < pages.count * (new_bytes - old_bytes) + MARGIN_BYTES
+    assert 0 <= resident_bytes(pages) - old_bytes - (pages.count - 1) * new_bytes < mmap.PAGESIZE

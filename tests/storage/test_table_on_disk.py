@@ -263,10 +263,16 @@ def test_an_unknown_format_is_refused_untouched(tmp_path: Path, number: int, rea
 def few_files(more: int) -> Iterator[None]:
     """Limit the number of further files that this process may open, unless it raises the limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    now = len(os.listdir("/dev/fd")) - 1  # Without the directory itself.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (now + more, hard))
-    yield
-    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    gc.collect()  # The garbage of earlier tests may have open files.
+    # The limit applies to the numbers of files, and earlier tests leave gaps among those.
+    free = [os.open(os.devnull, os.O_RDONLY) for _ in range(more + 1)]
+    for number in free:
+        os.close(number)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (free[-1], hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 def write_many_files(path: Path, count: int) -> None:

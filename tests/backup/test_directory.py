@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -43,6 +44,20 @@ def test_a_backup_is_saved_in_each_interval_and_the_last_ones_are_kept(table, tm
     assert sorted(each.name for each in tmp_path.iterdir()) == sorted(foreign + names)
     assert summary(open_backup(tmp_path / names[1])).total_key == 1
     assert (tmp_path / names[1]).stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("is_older_copy", [False, True])
+def test_a_new_cluster_or_an_older_copy_keeps_the_backups_of_the_lost_one(table, tmp_path, is_older_copy):
+    backups = BackupDirectory(tmp_path / "backups", "a", HOUR, 2)
+    backups.save_if_due(table, NOON)
+    other = tmp_path / "other" / TABLE_DIRECTORY
+    shutil.copytree(*((table.parent, other.parent) if is_older_copy else (table, other)))
+    good = [backups.save_if_due(table, NOON + hours * HOUR).saved for hours in (1, 2)]
+    later = [backups.save_if_due(other, NOON + hours * HOUR) for hours in range(3, 7)]
+    assert sorted(map(str, (tmp_path / "backups").iterdir())) == [*good, later[-2].saved, later[-1].saved]
+    assert later[-1].foreign == 2
+    with pytest.raises(StorageError, match="exists already"):
+        backups.save_if_due(table, NOON + 6 * HOUR)
 
 
 def test_a_name_may_contain_any_character(table, tmp_path):

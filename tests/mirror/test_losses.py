@@ -42,7 +42,7 @@ async def test_later_keyspaces_and_buckets_are_named_need_force_and_are_stopped_
         while len((await target.read_status()).not_copied) < 2:
             await asyncio.sleep(0.05)
         await stop(follower)
-        lack = "lacks orders (sharded keyspace), likes (bucket)"
+        lack = "orders (sharded keyspace), likes (bucket)"
         assert await run(site.mirror, "mirror status") == 0 and lack in capsys.readouterr().out
         with pytest.raises(NotExecuted, match=r"lacks orders .* likes .*--force"):
             await Switchover(site.copier(), PAUSE).run()
@@ -60,7 +60,7 @@ async def test_later_keyspaces_and_buckets_are_named_need_force_and_are_stopped_
 
         await Switchover(site.copier(), PAUSE, force=True).run()
         assert all("corrupt cluster" in str(each) for each in await write())
-        assert any(lack in each for each in site.lines)
+        assert any(f"warning: the mirror lacks {lack}" in each for each in site.lines)
 
 
 async def test_etcd_s_larger_requests_need_force_and_its_stop_outlasts_a_full_quota(tmp_path):

@@ -29,18 +29,18 @@ def _pages(source: BinaryIO, requests: BinaryIO) -> Iterator[Any]:
 def main() -> int:
     """Save a backup of a bucket if one is due.
 
-    Arguments: backup directory, member name, interval in seconds, number of backups to keep, and the `Bucket` message
-    in hexadecimal digits.
+    Arguments: backup directory, member name, interval in seconds, number of backups to keep, path of the record, and
+    the `Bucket` message in hexadecimal digits.
     """
     lower_priority()
-    path, member, seconds, keep, settings = sys.argv[1:]
+    path, member, seconds, keep, record, settings = sys.argv[1:]
     bucket = etcd.Bucket.FromString(bytes.fromhex(settings))
     directory = BackupDirectory(
         Path(path), member, timedelta(seconds=float(seconds)), int(keep), bucket.name, bucket_file.SUFFIX
     )
     pairs = (pair for page in _pages(sys.stdin.buffer, sys.stdout.buffer) for pair in page.pairs)
     try:
-        report = directory.save(datetime.now(UTC), lambda: ("", bucket_file.lines(bucket, pairs)))
+        report = directory.save(datetime.now(UTC), lambda: ("", bucket_file.lines(bucket, pairs)), Path(record))
     except (StorageError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         return 1

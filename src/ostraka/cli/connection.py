@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final
 
+from ostraka.cli.paths import path_text
 from ostraka.client import Client
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.login import Login
@@ -24,9 +25,13 @@ OTHER_LOGINS: Final = f"--user NAME:PASSWORD, or ${VARIABLES['password']}"
 def add_tls_options(parser: argparse.ArgumentParser, key_options: Sequence[str] = KEY_OPTIONS) -> None:
     """Add the options for TLS. `key_options`: as for `command_parser`."""
     group = parser.add_argument_group("TLS")
-    group.add_argument("--cacert", metavar="FILE", help="certificate of the server's CA; default: the system's CAs")
-    group.add_argument("--cert", metavar="FILE", help="client certificate, if the server requires one")
-    group.add_argument(*key_options, dest="cert_key", metavar="FILE", help="key of the client certificate")
+    group.add_argument(
+        "--cacert", type=path_text, metavar="FILE", help="certificate of the server's CA; default: the system's CAs"
+    )
+    group.add_argument("--cert", type=path_text, metavar="FILE", help="client certificate, if the server requires one")
+    group.add_argument(
+        *key_options, dest="cert_key", type=path_text, metavar="FILE", help="key of the client certificate"
+    )
     group.add_argument(
         "--insecure-skip-tls-verify",
         action="store_true",

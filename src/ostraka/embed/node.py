@@ -32,6 +32,7 @@ from ostraka.embed.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
+from ostraka.model.paths import require_local
 from ostraka.model.requests import Request
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
@@ -178,7 +179,7 @@ class Node:
 
         Raises `ostraka.errors.ConfigurationError`.
         """
-        self.data_dir: Final = Path(data_dir or f"{name}.ostraka").absolute()
+        self.data_dir: Final = Path(require_local(os.fspath(data_dir or f"{name}.ostraka"), "data_dir")).absolute()
         self._objects: Final = _checked_objects(objects, Replicated, "ostraka")
         definitions = [each._definition for each in self._objects]
         if len({each.name for each in definitions}) < len(definitions):

@@ -17,6 +17,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
 
+from ostraka.errors import ConfigurationError
+from ostraka.model.paths import require_local
+
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
     from ostraka.simulation.tools.trace import Event
@@ -33,13 +36,20 @@ class MakeWorld(Protocol):
         """Create a `World` with the seed of the test. The options are those of `World`."""
 
 
+def _folder(text: str) -> Path:
+    try:
+        return Path(require_local(text, "--ostraka-html"))
+    except ConfigurationError as error:
+        raise pytest.UsageError(str(error)) from None
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("ostraka", "simulated clusters")
     group.addoption(
         "--ostraka-seeds", type=int, default=SEEDS, metavar="N", help=f"number of seeds for each test; {SEEDS}"
     )
     group.addoption("--ostraka-seed", type=int, metavar="SEED", help="run each test with this seed only")
-    group.addoption("--ostraka-html", type=Path, metavar="FOLDER", help="write a page for each run that fails")
+    group.addoption("--ostraka-html", type=_folder, metavar="FOLDER", help="write a page for each run that fails")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

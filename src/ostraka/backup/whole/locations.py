@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
+from ostraka.model.paths import is_url
 
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
@@ -34,9 +35,9 @@ class Location(Protocol):
 
 def location_of(text: str) -> Location:
     """The location with this path or URL. Raises ConfigurationError, OSError."""
-    scheme, is_url, rest = text.partition("://")
+    scheme, _, rest = text.partition("://")
     bucket, _, prefix = rest.partition("/")
-    if text and not is_url and not text.lower().startswith("s3:"):
+    if text and "://" not in text and not is_url(text):
         return Directory(Path(text))
     # Other programs take credentials in the URL. Here they would be printed, and become part of the objects' names.
     if scheme.lower() != "s3" or not re.fullmatch(r"[\w.-]+", bucket) or "?" in prefix:

@@ -23,6 +23,7 @@ from rich.console import Console
 from ostraka.cli.demo import growth
 from ostraka.cli.demo.dashboard import DemoDashboard
 from ostraka.cli.demo.failover import FailoverDemo
+from ostraka.cli.paths import path_argument, path_text
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE
@@ -115,10 +116,14 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--consensus", choices=ENGINES, default="raft", help="consensus protocol; default: raft")
     parser.add_argument(
-        "--data-dir", type=Path, metavar="DIR", help="keep data and logs in DIR; a later demo can continue with them"
+        "--data-dir",
+        type=path_argument,
+        metavar="DIR",
+        help="keep data and logs in DIR; a later demo can continue with them",
     )
     parser.add_argument(
         "--record",
+        type=path_text,
         metavar="FILE",
         help="record messages, faults and calls: FILE.html is a page that shows them; see `ostraka simulate --trace`",
     )

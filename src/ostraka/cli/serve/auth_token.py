@@ -6,6 +6,7 @@ from pathlib import Path
 
 from ostraka.cli.serve.settings import Setting, duration
 from ostraka.errors import ConfigurationError
+from ostraka.model.paths import require_local
 from ostraka.server.process.config import JWT_METHODS, JwtSettings
 
 OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
@@ -35,7 +36,7 @@ def read_auth_token(setting: Setting) -> JwtSettings | None:
         raise ConfigurationError(f"{setting.source}: give jwt a sign-method: one of {', '.join(JWT_METHODS)}")
     return JwtSettings(
         method=options["sign-method"],
-        public_key=Path(options["pub-key"]) if options["pub-key"] else None,
-        private_key=Path(options["priv-key"]) if options["priv-key"] else None,
+        public_key=Path(require_local(options["pub-key"], "pub-key")) if options["pub-key"] else None,
+        private_key=Path(require_local(options["priv-key"], "priv-key")) if options["priv-key"] else None,
         ttl=duration(Setting(options["ttl"] or "5m", setting.source)),
     )

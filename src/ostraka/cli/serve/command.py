@@ -21,6 +21,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
+from ostraka.model.paths import require_local
 from ostraka.server.process import logs
 from ostraka.server.process.config import (
     BackupSettings,
@@ -122,7 +123,7 @@ def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> 
     state = _one_of(settings, "initial-cluster-state", ("new", "existing", "auto"), "new")
     return ServerConfig(
         name=name,
-        data_dir=Path(text.get("data-dir") or f"{name}.ostraka"),
+        data_dir=_path(settings, "data-dir") or Path(f"{name}.ostraka"),
         wal_dir=_path(settings, "wal-dir"),
         listen_client_urls=_urls(settings, "listen-client-urls", default.listen_client_urls),
         listen_client_http_urls=_optional_urls(settings, "listen-client-http-urls"),
@@ -339,7 +340,7 @@ def _list(settings: Mapping[str, Setting], name: str) -> tuple[str, ...]:
 
 def _path(settings: Mapping[str, Setting], name: str) -> Path | None:
     setting = settings.get(name)
-    return Path(setting.text) if setting is not None and setting.text else None
+    return Path(require_local(setting.text, setting.source)) if setting is not None and setting.text else None
 
 
 def _number(settings: Mapping[str, Setting], name: str, default: int, minimum: int = 0) -> int:

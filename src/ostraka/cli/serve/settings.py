@@ -13,6 +13,7 @@ from ostraka.cli.serve.flags import IGNORED, KINDS, Kind
 from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import Duration
+from ostraka.model.paths import require_local
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
 CLIENT_VARIABLES = tuple(f"OSTRAKA_{name}" for name in ("ENDPOINTS", "CACERT", "CERT", "KEY", "USER", "PASSWORD"))
@@ -39,6 +40,7 @@ def read_settings(
     if (file := settings.get("config-file")) is not None and file.text and not question:
         from ostraka.cli.serve.config_file import read_file
 
+        require_local(file.text, file.source)
         in_file = read_file(file.text)
     for name, setting in (*in_file.items(), *settings.items()):
         _check_kind(name, setting)

@@ -14,6 +14,7 @@ from ostraka.consensus.quorum import phases
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
+from ostraka.model.paths import require_local
 from ostraka.model.placement import REPAIR_AFTER
 from ostraka.server.process import identity
 from ostraka.transport import tls
@@ -177,6 +178,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
 def check(config: ServerConfig) -> None:
     """Raise ConfigurationError, with cause and remedy, if no member can start with this configuration."""
     _check_times(config.settings)
+    _check_paths(config)
     _check_nodes(config)
     _check_engine(config)
     _check_quorum(config)
@@ -223,6 +225,13 @@ def check_label(what: str, text: str) -> None:
             f"{what} {text[:MAX_LABEL_LENGTH]!r} is invalid: give at most {MAX_LABEL_LENGTH} printable characters, "
             "without spaces around them"
         )
+
+
+def _check_paths(config: ServerConfig) -> None:
+    require_local(str(config.wal_dir or ""), "--wal-dir")
+    require_local(str(config.backups.directory or ""), "--backup-dir")
+    for output in config.log_outputs:
+        require_local(output, "--log-outputs")
 
 
 def _check_nodes(config: ServerConfig) -> None:

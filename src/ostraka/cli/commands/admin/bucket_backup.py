@@ -15,6 +15,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.connection import open_client
+from ostraka.cli.paths import path_argument
 from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_error
 from ostraka.client import Client
 from ostraka.client.buckets import PARTS, SCAN
@@ -35,7 +36,7 @@ def save(arguments: Sequence[str]) -> int:
         "bucket save", "Save all values of a bucket. The file has all writes that were acknowledged before the start."
     )
     parser.add_argument("bucket")
-    parser.add_argument("file", type=Path, help="an existing file is replaced")
+    parser.add_argument("file", type=path_argument, help="an existing file is replaced")
     parser.add_argument(
         "--read",
         type=integer(1, 16),
@@ -78,7 +79,7 @@ def restore(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("bucket")
     parser.add_argument(
-        "file", type=Path, help="made by `ostraka bucket save`, or a regular backup (NAME@BUCKET-….jsonl)"
+        "file", type=path_argument, help="made by `ostraka bucket save`, or a regular backup (NAME@BUCKET-….jsonl)"
     )
     options = parser.parse_args(arguments)
     try:

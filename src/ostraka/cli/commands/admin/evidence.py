@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
 import msgspec
 
+from ostraka.cli.paths import path_argument
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.consensus.pbft.certificates import Equivocation, accusation
 from ostraka.errors import StorageError
@@ -29,7 +29,7 @@ def evidence(arguments: Sequence[str]) -> int:
         "contradictory messages with valid signatures of the same member. Other "
         "members keep such proofs in their data directories.",
     )
-    parser.add_argument("directory", type=Path, help="the --data-dir of a member; nothing in it is changed")
+    parser.add_argument("directory", type=path_argument, help="the --data-dir of a member; nothing in it is changed")
     directory = parser.parse_args(arguments).directory
     files = DirectoryFiles(directory)
     try:

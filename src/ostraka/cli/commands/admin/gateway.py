@@ -12,10 +12,10 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 from ostraka.cli.connection import add_tls_options, complete_tls, tls_of
+from ostraka.cli.paths import path_argument
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.quorum_calls import QuorumCalls
@@ -43,7 +43,7 @@ def gateway(arguments: Sequence[str]) -> int:
     )
     parser.add_argument(
         "--cluster-keys",
-        type=Path,
+        type=path_argument,
         required=True,
         metavar="FILE",
         help="public keys of all members: cluster.pub, from `ostraka keys init`",
@@ -61,10 +61,10 @@ def gateway(arguments: Sequence[str]) -> int:
         "--timeout", type=float, default=5.0, help="timeout of calls without a deadline, in seconds; default: 5"
     )
     own = parser.add_argument_group("TLS for the clients of this gateway")
-    own.add_argument("--cert-file", type=Path, metavar="FILE", help="certificate of the gateway")
-    own.add_argument("--key-file", type=Path, metavar="FILE", help="key of this certificate")
+    own.add_argument("--cert-file", type=path_argument, metavar="FILE", help="certificate of the gateway")
+    own.add_argument("--key-file", type=path_argument, metavar="FILE", help="key of this certificate")
     own.add_argument(
-        "--trusted-ca-file", type=Path, metavar="FILE", help="CA of the clients' certificates, which are then required"
+        "--trusted-ca-file", type=path_argument, metavar="FILE", help="require client certificates from this CA"
     )
     add_tls_options(parser)
     options = parser.parse_args(arguments)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
+from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
@@ -35,7 +35,7 @@ def init(arguments: Sequence[str]) -> int:
         description="Create the keys for `ostraka serve --consensus pbft`: a private key NAME.key for each member, and "
         f"{CLUSTER_KEYS_FILE} with the public keys of all members.",
     )
-    parser.add_argument("directory", type=Path, metavar="DIR", help="directory for the new files")
+    parser.add_argument("directory", type=path_argument, metavar="DIR", help="directory for the new files")
     parser.add_argument("names", nargs="+", metavar="NAME", help="names of the members, as in --initial-cluster")
     options = parser.parse_args(arguments)
     make_keys(options.directory, options.names)
@@ -54,7 +54,7 @@ def add(arguments: Sequence[str]) -> int:
         prog="ostraka keys add",
         description=f"Create NAME.key for a new member, and add its public key to DIR/{CLUSTER_KEYS_FILE}.",
     )
-    parser.add_argument("directory", type=Path, metavar="DIR", help=f"directory with {CLUSTER_KEYS_FILE}")
+    parser.add_argument("directory", type=path_argument, metavar="DIR", help=f"directory with {CLUSTER_KEYS_FILE}")
     parser.add_argument("name", metavar="NAME", help="name of the new member")
     options = parser.parse_args(arguments)
     key = add_key(options.directory, options.name)

@@ -6,7 +6,6 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 from ostraka.api import etcd
@@ -17,6 +16,7 @@ from ostraka.backup.revisions import next_revision
 from ostraka.cli.bulk_puts import put_all, put_with_leases
 from ostraka.cli.command_table import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
+from ostraka.cli.paths import path_argument
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
@@ -156,7 +156,7 @@ def restore(arguments: Sequence[str]) -> int:
         "of etcd. The keys get new revisions, and the leases their full time to live.",
     )
     parser.add_argument("keyspace", metavar="NAME", help="an existing sharded keyspace")
-    parser.add_argument("file", type=Path, help="made by ostraka snapshot save, or etcdctl snapshot save")
+    parser.add_argument("file", type=path_argument, help="made by ostraka snapshot save, or etcdctl snapshot save")
     options = parser.parse_args(arguments)
     try:
         file = open_backup(options.file)

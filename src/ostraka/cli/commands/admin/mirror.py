@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from ostraka.backup.revisions import next_revision
 from ostraka.cli.connection import complete_login, complete_tls, tls_of
+from ostraka.cli.paths import path_text
 from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser, endpoint_list, positive_seconds, print_error
 from ostraka.client.connections.calls import Calls
@@ -107,7 +108,7 @@ def _copier_parser(name: str, description: str) -> argparse.ArgumentParser:
         "--from", dest="source", type=endpoint_list, required=True, metavar="ENDPOINTS", help="as --endpoints"
     )
     for option in ("cacert", "cert", "key"):
-        group.add_argument(f"--from-{option}", metavar="FILE", help=f"as --{option}")
+        group.add_argument(f"--from-{option}", type=path_text, metavar="FILE", help=f"as --{option}")
     group.add_argument(
         "--from-user", metavar="NAME[:PASSWORD]", help="default: as --user; the password can be $OSTRAKA_FROM_PASSWORD"
     )
@@ -204,7 +205,7 @@ def _line(reply: Any) -> str:
     line, lag = _PHASES[reply.phase].format(**facts), facts["lag_seconds"]
     if lag is not None:
         line += f"; it has the default keyspace's changes that are older than {lag} s"
-    return f"{line}. It lacks {', '.join(reply.not_copied)}" if reply.not_copied else line
+    return f"{line}. Not copied: {', '.join(reply.not_copied)}" if reply.not_copied else line
 
 
 def _report(line: str) -> None:

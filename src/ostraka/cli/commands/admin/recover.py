@@ -14,6 +14,7 @@ from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
 from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
 from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
+from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
@@ -162,7 +163,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="ostraka recover", description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
-        "directories", type=Path, nargs="+", metavar="DIRECTORY", help="the --data-dir of a node that survives"
+        "directories", type=path_argument, nargs="+", metavar="DIRECTORY", help="the --data-dir of a node that survives"
     )
     parser.add_argument("--data-dir", help="the new directory; default: only report")
     parser.add_argument("--wal-dir", help="a separate new directory for the log")
@@ -192,7 +193,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--save-keyspaces",
-        type=Path,
+        type=path_argument,
         metavar="DIR",
         help="write a backup of each sharded keyspace and bucket to this directory, for the new cluster",
     )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -14,6 +13,7 @@ from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.etcd_directory import require_whole_database
 from ostraka.backup.revisions import first_bump
 from ostraka.cli.connection import open_client
+from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import (
     DONE,
@@ -55,7 +55,7 @@ def save(arguments: Sequence[str]) -> int:
         "snapshot save",
         "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one.",
     )
-    parser.add_argument("file", type=Path)
+    parser.add_argument("file", type=path_argument)
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     with open_client(options) as client:
@@ -67,7 +67,7 @@ def save(arguments: Sequence[str]) -> int:
 def status(arguments: Sequence[str]) -> int:
     """Run `ostraka snapshot status FILE`. Returns the exit code."""
     parser = argparse.ArgumentParser(prog="ostraka snapshot status", description="Check a backup, and summarize it.")
-    parser.add_argument("file", type=Path)
+    parser.add_argument("file", type=path_argument)
     parser.add_argument("-o", "--output", choices=FORMATS, default="table", help="output format; default: table")
     _add_hash_option(parser)
     options = parser.parse_args(arguments)
@@ -85,7 +85,7 @@ def restore(arguments: Sequence[str]) -> int:
         description="Create the data directory of a member of a new cluster from a backup of Ostraka or etcd. Run this "
         "for each member, with the same file and the same --initial-cluster. Then start the members with these flags.",
     )
-    parser.add_argument("file", type=Path)
+    parser.add_argument("file", type=path_argument)
     parser.add_argument("--data-dir", help="the new directory; default: NAME.ostraka")
     parser.add_argument("--wal-dir", help="a separate new directory for the log")
     parser.add_argument("--name", default=default.name, help="name of this member; default: default")

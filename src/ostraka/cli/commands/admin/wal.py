@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.buckets.records import BUCKET_RECORDS
+from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import readable
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.consensus.engines import ENGINES
@@ -50,7 +51,7 @@ def dump(arguments: Sequence[str]) -> int:
 
 def _parser(name: str, description: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog=f"ostraka wal {name}", description=description)
-    parser.add_argument("directory", type=Path, help="the --data-dir of a member; nothing in it is changed")
+    parser.add_argument("directory", type=path_argument, help="the --data-dir of a member; nothing in it is changed")
     return parser
 
 

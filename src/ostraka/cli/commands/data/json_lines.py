@@ -17,6 +17,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.cli.bulk_puts import put_all
 from ostraka.cli.connection import client_arguments, open_client
+from ostraka.cli.paths import path_text
 from ostraka.cli.request import DONE, add_keyspace_option, command_parser, integer, print_error
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
@@ -66,7 +67,7 @@ def import_keys(arguments: Sequence[str]) -> int:
         'Put the keys of a file with lines such as {"key": "a", "value": "1"}. Existing keys are overwritten. All '
         "lines are checked before the first is written. Lines with a lease are skipped.",
     )
-    parser.add_argument("file", nargs="?", default="-", help="default: standard input")
+    parser.add_argument("file", type=path_text, nargs="?", default="-", help="default: standard input")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     name, count = "standard input" if options.file == "-" else options.file, 0

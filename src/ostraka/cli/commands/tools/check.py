@@ -35,6 +35,7 @@ from ostraka.checkers.linearization import Explanation, explain
 from ostraka.checkers.models import MODELS, CasRegister, Independent, Model, Register, Together, by_key
 from ostraka.checkers.search import orders
 from ostraka.checkers.sessions import Guarantee
+from ostraka.cli.paths import path_text
 from ostraka.cli.serve.settings import duration_argument
 from ostraka.model.durations import upper_bound
 from ostraka.text import printable
@@ -155,7 +156,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         epilog=_EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("history", help="file with the history; -: standard input")
+    parser.add_argument("history", type=path_text, help="file with the history; -: standard input")
     parser.add_argument("--model", required=True, help="type of the data; see the list below")
     parser.add_argument("--level", help="consistency level to check; default: the strongest of the model")
     parser.add_argument(
@@ -180,6 +181,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=60.0, help="maximum time for the search; default: 60")
     parser.add_argument(
         "--html",
+        type=path_text,
         metavar="FILE",
         help="write a web page with the whole history, the order that explains it, and the violation",
     )

@@ -16,6 +16,7 @@ from rich.console import Console
 
 from ostraka import is_compiled
 from ostraka.cli import from_source
+from ostraka.cli.paths import path_text
 from ostraka.cli.printing import print_table
 from ostraka.errors import OstrakaError
 from ostraka.labs import NAMES, load
@@ -86,7 +87,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     page.add_argument(
         "--view", action="store_true", help="serve the lab as a page, where you can crash members and cut links"
     )
-    page.add_argument("--html", metavar="FILE", help="also write the lab as a page that plays without a server")
+    page.add_argument(
+        "--html", type=path_text, metavar="FILE", help="also write the lab as a page that plays without a server"
+    )
     parser.add_argument("--open", action="store_true", help="open the page in the browser")
     return parser.parse_args(arguments)
 

@@ -22,6 +22,7 @@ import msgspec
 from rich.console import Console
 from rich.progress import Progress
 
+from ostraka.cli.paths import path_text
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import WORKLOADS
@@ -89,7 +90,9 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     standard = Scenario()
-    parser.add_argument("file", nargs="?", help="file with the output of --shrink: run it again; options override it")
+    parser.add_argument(
+        "file", type=path_text, nargs="?", help="file with the output of --shrink: run it again; options override it"
+    )
     parser.add_argument("--seed", type=int, default=0, metavar="N", help="first seed; default: 0")
     parser.add_argument("--seeds", type=_positive, default=1, metavar="N", help="number of seeds; default: 1")
     parser.add_argument(
@@ -126,9 +129,9 @@ def _parser() -> argparse.ArgumentParser:
         help="faults to add: lose:57 loses frame 57 of the trace, crash:2@0.412 crashes n2 at 0.412 virtual seconds",
     )
     parser.add_argument(
-        "--trace", metavar="FILE", action="append", default=[], help="write all events to a file; formats: see below"
+        "--trace", type=path_text, metavar="FILE", action="append", default=[], help="write all events; see below"
     )
-    parser.add_argument("--html", metavar="FILE", help="write a web page with a space-time diagram")
+    parser.add_argument("--html", type=path_text, metavar="FILE", help="write a web page with a space-time diagram")
     parser.add_argument(
         "--view",
         action="store_true",

@@ -1,0 +1,23 @@
+"""The types of arguments that name files or directories."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from ostraka.errors import ConfigurationError
+from ostraka.model.paths import require_local
+
+
+def path_argument(text: str) -> Path:
+    """A path that is no URL."""
+    try:
+        return Path(require_local(text))
+    except ConfigurationError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def path_text(text: str) -> str:
+    """The same as it was typed, for arguments in which "" or "-" has a meaning."""
+    path_argument(text)
+    return text

@@ -119,11 +119,12 @@ def test_a_whole_backup_is_restored(start):
 
 def test_a_mirror_catches_up_and_is_switched_to(start_stored):
     source, mirror = start_stored("cluster"), start_stored("mirror")
+    source.await_ready(nodes=[source.add_data_node() for _ in range(2)])
     with Client(source.endpoints) as old, Client(mirror.endpoints) as new:
         with pytest.raises(NotExecuted, match="mirror"):
             new.put("later", "no")
         revision = old.put("later", "yes").revision
-        run(mirror, "mirror", "switch", "--from", *source.endpoints, "--max-pause", "60")
+        run(mirror, "mirror", "switch", "--force", "--from", *source.endpoints, "--max-pause", "60")
         assert new.get("later").mod_revision == revision
     continue_program(mirror.nodes[0], [""])
 

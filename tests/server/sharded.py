@@ -80,6 +80,7 @@ class ShardedWorld(World):
         super().__init__(**options)
         self.local = LocalKeyspace()
         orders = OpenKeyspace(self.local.host, ORDERS_KEYSPACE, self.local.groups, 5 * SECOND)
+        self.local.clock.run()  # Its groups are compared with the ledger.
         self.open = OpenKeyspaces(self, {"orders": orders})
         self.member.keyspaces = self.open  # type: ignore[assignment]
         peers = ((ME, ("http://127.0.0.1:1",)), (OTHER, ("http://127.0.0.1:2",)))

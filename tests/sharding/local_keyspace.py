@@ -11,6 +11,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.routes import Routes
 from ostraka.node.keyspaces.sharded import machines
 from ostraka.node.keyspaces.step_runner import StepRunner
@@ -48,7 +49,9 @@ class LocalKeyspace:
             for group, machine in machines(KEYSPACE).items()
         }
         self.host.start()
-        routes = Routes(self.host, LEDGER, 5 * SECOND, lambda: COMMAND_VERSION, lambda _: ())
+        checks = GroupChecks(self.host, KEYSPACE, lambda: COMMAND_VERSION, lambda *work: self.runner.run(*work))
+        checks.begin(RIGHT)
+        routes = Routes(self.host, LEDGER, 5 * SECOND, lambda: COMMAND_VERSION, lambda _: (), checks)
         for group in self.groups.values():
             routes.to(group.id).add_replica(group)
         self.runner = StepRunner(routes)

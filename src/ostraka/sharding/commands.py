@@ -860,6 +860,27 @@ class HeldRanges(msgspec.Struct, frozen=True, gc=False):
     retained: int = 0  # As in `rows.ShardState`.
 
 
+class ReadLastCommit(msgspec.Struct, frozen=True, gc=False):
+    """Read `last_commit` and `changed` of the ledger's `rows.DataGroup`, as a pair. Since command version 13."""
+
+    group: GroupId
+
+
+class ReadProgress(msgspec.Struct, frozen=True, gc=False):
+    """Read what `tears` compares with the ledger, after a read index. Answer: `Progress`. Since command version 13."""
+
+    committed: TxnId | None  # A transaction in this data group that the ledger has committed.
+
+
+class Progress(msgspec.Struct, frozen=True, gc=False):
+    """The answer to `ReadProgress`. `prepared`, `last_commit`: as in `rows.ShardState`."""
+
+    held: HeldRanges
+    prepared: Index | None
+    last_commit: tuple[TxnId, Timestamp] | None
+    lacks_commit: bool  # The group has never prepared the transaction, or has aborted it.
+
+
 class ListPrepared(msgspec.Struct, frozen=True, gc=False):
     """List the transactions with locks in a data group, the oldest first. Answer: a tuple of `TxnId`."""
 

@@ -167,7 +167,7 @@ class Moves:
             commands = _missing_commands(owned, held)
             for group, command in commands:
                 yield from propose(group, command)
-            is_owned = all(part.holding == Holding.OWNED for _, part in _parts(owned, held[owned.owners[-1][1]]))
+            is_owned = all(part.holding == Holding.OWNED for _, part in held_parts(owned, held[owned.owners[-1][1]]))
             is_settled &= is_owned and not commands and not owned.moving_to and len(owned.owners) == 1
         self._settled = snapshot.ranges if is_settled else ()
 
@@ -178,7 +178,7 @@ def _require(kind: type[Expected], reply: Reply) -> Expected:
     return reply
 
 
-def _parts(owned: OwnedRange, held: HeldRanges) -> list[tuple[KeyRange, HeldRange]]:
+def held_parts(owned: OwnedRange, held: HeldRanges) -> list[tuple[KeyRange, HeldRange]]:
     """The parts of a range that have different states in a data group: the keys and the state of each."""
     first = bisect_right(held.ranges, owned.start, key=_start) - 1
     end = bisect_left(held.ranges, owned.end, key=_start) if owned.end else len(held.ranges)
@@ -195,11 +195,11 @@ def _missing_commands(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> lis
     """
     owners = [group for _, group in owned.owners]
     commands: list[tuple[GroupId, Command]] = []
-    parts = _parts(owned, held[owners[-1]])
+    parts = held_parts(owned, held[owners[-1]])
     for keys, part in parts:
         if part.holding == Holding.ARRIVING and part.epoch < owned.epoch:
             for limits in held.values():
-                if any(_is_source(each, part) for _, each in _parts(owned, limits)):
+                if any(_is_source(each, part) for _, each in held_parts(owned, limits)):
                     # If the target has had the same compaction, both retain its changes for watches.
                     retained = limits.retained if held[owners[-1]].compacted >= limits.compacted else 0
                     adopt = Adopt(KeyRange(part.start, part.end), part.epoch, limits.floor, limits.compacted - retained)
@@ -212,7 +212,7 @@ def _missing_commands(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> lis
         (group, Drop(keys, owned.epoch))
         for group in held
         if group not in (*owners, owned.moving_to)
-        for keys, part in _parts(owned, held[group])
+        for keys, part in held_parts(owned, held[group])
         if part.holding in (Holding.FROZEN, Holding.ARRIVING)
     ]
 

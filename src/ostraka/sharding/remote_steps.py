@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.database.commands import Failure
-from ostraka.model.ids import Duration, Epoch, Index, NodeId
+from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId
 from ostraka.sharding import commands as c
 
 ANSWER_TYPES: Final[dict[type, Any]] = {
@@ -34,6 +34,8 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadLeaseKeys: list[tuple[bytes, int]] | None,
     c.ReadOlderVersions: c.VersionPage | None,
     c.IsQueued: bool,
+    c.ReadLastCommit: tuple[c.TxnId | None, int | None],
+    c.ReadProgress: c.Progress,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 
@@ -82,6 +84,8 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
     snapshot: bytes = b""  # The ledger's `Snapshot`. It has no ranges if the caller has the present ones.
     ranges: bytes = b""  # The digest of the snapshot's range map.
     clock: int = 0  # The ledger's, also if the snapshot is omitted.
+    life: int = 0  # Differs between the processes of a node. Only the ledger's replicas name it.
+    suspect: GroupId = 0  # A group that may have gone back to an older copy. The caller must check it again.
 
 
 decode_step: Final = msgspec.msgpack.Decoder(RemoteStep).decode

@@ -16,23 +16,39 @@ from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import NO_REPLICA, Respond
+from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, Sampler
-from ostraka.sharding.commands import GroupLoad, IsQueued, OwnedRange, ReadAt, ReadKeys, ReadLoad, Snapshot, encode
+from ostraka.sharding.commands import (
+    GroupLoad,
+    IsQueued,
+    OwnedRange,
+    ReadAt,
+    ReadKeys,
+    ReadLoad,
+    ReadProgress,
+    Snapshot,
+    encode,
+)
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import QUERY_DECODERS, Action, Fate, RemoteResult, RemoteStep, decode_step
+
+
+class _EntriesLost(NotExecuted):
+    """The group lacks an entry that the caller knows as committed."""
 
 
 class LocalReplica:
     """A replica, from its opening until `end`."""
 
-    def __init__(self, host: Host, group: Group, is_ledger: bool) -> None:
+    def __init__(self, host: Host, group: Group, is_ledger: bool, checks: GroupChecks) -> None:
         self.group: Final = group
         self.has_ended = False
         self._host: Final = host
         self._is_ledger: Final = is_ledger
+        self._checks: Final = checks
         self._sampler: Final = Sampler(host.clock.now())
         self._waiting: Final[dict[Any, dict[Ready, None]]] = {}  # By the query whose answer must become False.
         self._voter_in: Members | None = None  # The last applied configuration at which this replica was a voter.
@@ -78,9 +94,11 @@ class LocalReplica:
         """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""
         if self.has_ended:
             ready(NotExecuted("the replica has left this node"))
+        elif type(query) is ReadProgress:
+            self.group.read_index(ready)
         elif self.group.applied < seen:
             # This makes the leader announce the commit index at once, instead of with its next heartbeat.
-            self.group.read_index(lambda error: ready(error) if error else self.prepare(seen, query, wait, ready))
+            self.group.read_index(partial(self._caught_up, seen, query, wait, ready))
         elif type(query) is IsQueued:  # The reservation has its own time limit.
             self._reservations.when_granted(query.reservation, partial(self._host.attempt, partial(ready, None)))
         elif wait and self.group.query(query):
@@ -91,6 +109,14 @@ class LocalReplica:
             KeyLoader(prefetcher, self._table_of).load(_single_keys(query), loaded)
         else:
             ready(None)
+
+    def _caught_up(self, seen: Index, query: Any, wait: Duration, ready: Ready, error: OstrakaError | None) -> None:
+        if error is not None:
+            ready(error)
+        elif self.group.applied < seen:
+            ready(_EntriesLost(f"the group {self.group.id} has lost entries, so its disks are older copies"))
+        else:
+            self.prepare(seen, query, wait, ready)
 
     def _table_of(self, key: bytes) -> TableView | None:
         return None if self.has_ended or self._host.stopped else self.group.table
@@ -122,8 +148,15 @@ class LocalReplica:
         except (DecodeError, IndexError):  # The caller may have a newer version.
             respond(lambda: NO_REPLICA)
             return
-        if not self.is_voter:
+        self._carry_out(step, query, respond, None)
+
+    def _carry_out(self, step: RemoteStep, query: Any, respond: Respond, refusal: OstrakaError | None) -> None:
+        if self.has_ended or not self.is_voter:
             respond(lambda: NO_REPLICA)
+        elif refusal is not None:
+            respond(partial(self._result, step, b"", refusal))
+        elif self.group.id not in self._checks.passed and type(query) is not ReadProgress:
+            self._checks.wait(self.group.id, partial(self._carry_out, step, query, respond))
         elif step.action is Action.PROPOSE:
             self.group.propose(
                 Request(step.body), lambda reply, error: respond(partial(self._result, step, reply or b"", error))
@@ -150,13 +183,18 @@ class LocalReplica:
             return self._result(step, b"", OutcomeUnknown("an internal error has ended the request"))
 
     def _result(self, step: RemoteStep, body: bytes, error: OstrakaError | None) -> bytes:
-        group = self.group
+        group, tears = self.group, self._checks.tears
+        suspect = group.id if isinstance(error, _EntriesLost) else min(tears) if tears else 0
         if error is not None:
-            return encode(RemoteResult(_fate_of(error), str(error).encode(), 0, group.epoch, group.leader))
+            text = str(error).encode()
+            return encode(RemoteResult(_fate_of(error), text, 0, group.epoch, group.leader, suspect=suspect))
+        life = self._host.log.own.life if self._is_ledger else 0
         snapshot = self._snapshot_for(step) if self._is_ledger and not self.has_ended else b""
         clock = 0 if self._snapshot is None else self._snapshot.timestamp
         return encode(
-            RemoteResult(Fate.DONE, body, group.applied, group.epoch, group.leader, snapshot, self._digest, clock)
+            RemoteResult(
+                Fate.DONE, body, group.applied, group.epoch, group.leader, snapshot, self._digest, clock, life, suspect
+            )
         )
 
     def _snapshot_for(self, step: RemoteStep) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ostraka.database.access.auth import AuthState
 from ostraka.database.commands import (
@@ -17,9 +17,10 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.range_load import RangeLoad
 from ostraka.node.keyspaces.read_rounds import ReadRounds
-from ostraka.node.keyspaces.routes import MUST_WAIT, Routes
+from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
 from ostraka.sharding.commands import (
     CLOSED,
@@ -31,7 +32,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import require
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
-from ostraka.sharding.steps import Together, Work
+from ostraka.sharding.steps import Pause, Together, Work
 
 T = TypeVar("T")
 
@@ -62,7 +63,8 @@ class OpenKeyspace:
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory, host.clock.now
         )
         self.version: Final = version
-        self.routes: Final = Routes(host, keyspace.ledger, timeout, version, nodes_of)
+        self.checks: Final = GroupChecks(host, keyspace, version, self.run_even_if_torn)
+        self.routes: Final = Routes(host, keyspace.ledger, timeout, version, nodes_of, self.checks)
         self.ledger: Final = self.routes.to(keyspace.ledger)
         self._runner: Final = StepRunner(self.routes)
         self.on_changed: Final[list[Callable[[], None]]] = []  # Called after the groups or replicas have changed.
@@ -96,6 +98,9 @@ class OpenKeyspace:
         self._changed()
 
     def _changed(self) -> None:
+        for group in self.keyspace.data:  # Each other group is checked before its first step.
+            if group in self.groups or self.keyspace.ledger in self.groups:
+                self.checks.begin(group)
         for tell in self.on_changed:
             tell()
 
@@ -112,6 +117,11 @@ class OpenKeyspace:
                 return True
         return False
 
+    @property
+    def may_be_torn(self) -> bool:
+        """True if watches would read local replicas that were not compared with the ledger yet."""
+        return self.has_all_replicas and not self.checks.passed.issuperset(self.groups)
+
     def holds(self, snapshot: Snapshot) -> bool:
         """True if the local replicas have all that works have seen of the groups of a snapshot."""
         return all(self.routes.to(group).ask_now(ListPrepared()) is not MUST_WAIT for group in snapshot.needed)
@@ -119,12 +129,18 @@ class OpenKeyspace:
     def snapshot_now(self) -> Snapshot | None:
         """The newest snapshot that this node knows. None: it must ask another node."""
         found = self.ledger.ask_now(READ_CLOCK)
-        return found if isinstance(found, Snapshot) else None
+        return found if isinstance(found, Snapshot) and not self.checks.tears else None
 
     def run(
         self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
     ) -> None:
         """Run a work of the coordinator: see `StepRunner.run`."""
+        self.run_even_if_torn(_refuse(self.checks.refusal()) if self.checks.tears else work, done, abort)
+
+    def run_even_if_torn(
+        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+    ) -> None:
+        """Run a work that neither shows nor changes keys."""
         if self.is_deleted:
             done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
         else:
@@ -193,3 +209,8 @@ class OpenKeyspace:
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:
         self._is_tidying = False  # After an error, the next round tries again.
+
+
+def _refuse(error: OstrakaError) -> Work[Any]:
+    yield Pause(ROUND_PAUSE)  # Feeds and waiters for locks try again at once.
+    raise error

@@ -18,14 +18,15 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ostraka.database.commands import VERSION_12
-from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded
+from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import PeerCall
+from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.local_replica import LocalReplica
-from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, Snapshot, encode
+from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadProgress, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (
     ANSWER_DECODERS,
@@ -64,6 +65,7 @@ class Routes:
         timeout: Duration,
         version: Callable[[], int],
         nodes_of: Callable[[GroupId], tuple[NodeId, ...]],
+        checks: GroupChecks,
     ) -> None:
         """`OpenKeyspace` explains the arguments."""
         self.host: Final = host
@@ -71,12 +73,13 @@ class Routes:
         self.timeout: Final = timeout
         self.version: Final = version
         self.nodes_of: Final = nodes_of
+        self.checks: Final = checks
         self._routes: Final[dict[GroupId, GroupRoute]] = {}
         self.has_ended = False
 
     def end(self) -> None:
         """Begin and serve no more steps, since the keyspace was deleted."""
-        self.has_ended = True
+        self.has_ended = self.checks.has_ended = True
         for route in list(self._routes.values()):
             route.remove_replica()
 
@@ -95,6 +98,8 @@ class GroupRoute:
         self._had_read_index = False
         self._routes: Final = routes
         self._host: Final = routes.host
+        self._checks: Final = routes.checks
+        self._passed: Final = routes.checks.passed
         self._group: Final = group
         self._replica: LocalReplica | None = None
         self._epoch: Epoch = 0
@@ -109,7 +114,7 @@ class GroupRoute:
         self._digest = b""  # That of the snapshot's range map.
 
     def add_replica(self, group: Group) -> None:
-        self._replica = LocalReplica(self._host, group, group.id == self._routes.ledger)
+        self._replica = LocalReplica(self._host, group, group.id == self._routes.ledger, self._checks)
 
     def remove_replica(self) -> None:
         replica = self._replica
@@ -172,11 +177,18 @@ class GroupRoute:
 
     def ask_now(self, query: Any, needed: Index = 0) -> Any:
         """The answer to a query, or `MUST_WAIT`. `needed`: an entry that a data group must have applied."""
+        if self._group not in self._passed and not self._reads_own_disk():
+            return MUST_WAIT
         replica = self.local()
         if replica is not None:
             return replica.query(query) if replica.group.applied >= max(self.seen, needed) else MUST_WAIT
         is_known = type(query) is ReadClock and self._snapshot_index >= self.seen
         return self._snapshot if is_known and self._host.clock.now() < self._snapshot_expiry else MUST_WAIT
+
+    def _reads_own_disk(self) -> bool:
+        """True if this node has not reached the ledger since its start. Then it serves only eventual reads."""
+        ledger = self._routes.to(self._routes.ledger)
+        return ledger.local() is not None and not ledger.has_been_current
 
     def ask(self, query: Any, wait: Duration, done: Done) -> None:
         """Answer a query. `wait`: while the answer is True, wait for up to this time."""
@@ -209,7 +221,9 @@ class GroupRoute:
     def _try(self, step: _OpenStep) -> None:
         """Give a step to the best replica that has not failed it."""
         replica = self.local()
-        if replica is None:
+        if self._group not in self._passed and type(step.subject) is not ReadProgress:
+            self._checks.wait(self._group, partial(self._on_checked, step))
+        elif replica is None:
             self._call(step)
         elif step.action is Action.PROPOSE:
             replica.group.propose(Request(step.subject), partial(self._on_local_result, step, replica))
@@ -217,6 +231,18 @@ class GroupRoute:
             replica.group.read_index(partial(self._on_local_result, step, replica, None))
         else:
             replica.prepare(self.seen, step.subject, step.wait, partial(self._on_prepared, step, replica))
+
+    def _on_checked(self, step: _OpenStep, error: OstrakaError | None) -> None:
+        if error is None:
+            self._try(step)
+        elif isinstance(error, Refused) or self._host.clock.now() >= step.deadline or self._routes.has_ended:
+            step.end(None, error)
+        else:
+            self._try_later(step)
+
+    def _try_later(self, step: _OpenStep) -> None:
+        host = self._host
+        host.clock.call_at(host.clock.now() + ROUND_PAUSE, partial(host.attempt, partial(self._try, step)))
 
     def _on_prepared(self, step: _OpenStep, replica: LocalReplica, error: OstrakaError | None) -> None:
         if replica.has_ended:
@@ -242,7 +268,7 @@ class GroupRoute:
         node = self._choose(self._first_choice(step), step.failed)
         if not node:
             step.failed.clear()
-            host.clock.call_at(now + ROUND_PAUSE, partial(host.attempt, partial(self._try, step)))
+            self._try_later(step)
             return
         body = step.subject if step.action is Action.PROPOSE else encode(step.subject)
         query = QUERY_NUMBERS[type(step.subject)] if step.action is Action.ASK else 0
@@ -284,6 +310,7 @@ class GroupRoute:
         fate = Fate.UNKNOWN if answer is None else Fate.REFUSED
         if answer:
             result = decode_result(answer)
+            self._note_rollback(step, node, result)
             self._note_leader(node, result)
             if result.fate is Fate.DONE:
                 self._note_state(result, ranges)
@@ -302,6 +329,19 @@ class GroupRoute:
 
     def _avoid(self, node: NodeId) -> None:
         self._avoided, self._avoided_until = node, self._host.clock.now() + AVOIDING_TIME
+
+    def _note_rollback(self, step: _OpenStep, node: NodeId, result: RemoteResult) -> None:
+        """Look for signs that a group has gone back to older copies of its disks while this node was running."""
+        if result.life:
+            self._checks.note_ledger(node, result.life)
+        if result.suspect == self._routes.ledger:
+            self.read_index(lambda _result, _error: None)
+        elif result.suspect:
+            self._checks.doubt(result.suspect)
+        is_current = step.action is Action.READ_INDEX or type(step.subject) is ReadProgress
+        if is_current and result.fate is Fate.DONE and result.applied < step.seen:
+            self._host.say(f"the group {self._group} has lost entries, so its disks are older copies")
+            self.seen, self._epoch, self._clock, self._snapshot_index = 0, 0, 0, -1
 
     def _note_leader(self, node: NodeId, result: RemoteResult) -> None:
         if not result.leader or result.epoch < self._epoch:  # The replica may be cut off or removed, and stay stale.

@@ -174,7 +174,8 @@ class Keyspaces:
 
         if force:
             clock.call_at(clock.now() + self._timeout // 2, partial(self._host.attempt, partial(closed, None, None)))
-        keyspace.run(close(known.ledger), closed)
+        run = keyspace.run_even_if_torn if force else keyspace.run
+        run(close(known.ledger), closed)
 
     def end_old_permissions(self, done: Callable[[], None]) -> None:
         """Call `done` once no keyspace accepts permissions that are older than this node's users and roles.
@@ -201,7 +202,7 @@ class Keyspaces:
                 if error is None or keyspace.is_deleted:
                     self._end_old_permissions(version, names[1:], deadline, done)
 
-            keyspace.run(require(keyspace.keyspace.ledger, version), required)
+            keyspace.run_even_if_torn(require(keyspace.keyspace.ledger, version), required)
         elif now < deadline and not self._host.stopped:  # It is about to open.
             again = partial(self._end_old_permissions, version, names, deadline, done)
             self._host.clock.call_at(now + OPENING_PAUSE, again)
@@ -325,6 +326,8 @@ class Keyspaces:
         self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
         self._follow_default_group()
         auth = self._group.query(ReadAuth())
+        for keyspace in self.open():
+            keyspace.checks.note_version()
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
                 has_room = not self.placer.lacks_space(keyspace.keyspace, ())

@@ -51,10 +51,11 @@ def is_behind(rpc: Rpc) -> bool:
     ):
         return True
     keyspace = rpc.keyspace
-    if keyspace is None or keyspace.is_deleted:  # The groups of a deleted one never catch up.
+    if keyspace is None or keyspace.is_deleted or keyspace.checks.tears:  # Their groups never catch up.
         return False
     if path == _WATCH:  # A watch begins at the revision that this node knows.
-        return keyspace.is_behind or not keyspace.ledger.has_been_current or keyspace.snapshot_now() is None
+        is_known = keyspace.ledger.has_been_current and keyspace.snapshot_now() is not None
+        return keyspace.is_behind or keyspace.may_be_torn or not is_known
     return (
         path in _SHARDED_READS
         and (keyspace.is_behind or not keyspace.ledger.has_been_current)

@@ -142,6 +142,8 @@ class Pipeline:
         rpc.keyspace = None if isinstance(found, tuple) else found
         if isinstance(found, tuple):
             return found
+        if found.checks.tears:
+            return Status.FAILED_PRECONDITION, f"ostraka: {found.checks.refusal()}"
         return restore_refusal(rpc) if found.may_be_restoring else None
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:

@@ -59,6 +59,7 @@ from ostraka.sharding.commands import (
     RangeChanged,
     ReadClock,
     ReadDueLeases,
+    ReadLastCommit,
     ReadLeases,
     ReadOutcomes,
     ReadRequest,
@@ -102,7 +103,7 @@ RECENT_OWNER: Final = Failure(
 )
 
 
-_LEDGER_QUERIES: Final = ReadClock, ReadLeases, ReadDueLeases, IsNewest, ReadOutcomes, ReadRequest
+_LEDGER_QUERIES: Final = ReadClock, ReadLeases, ReadDueLeases, IsNewest, ReadOutcomes, ReadRequest, ReadLastCommit
 
 _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(LedgerState).decode
 _decode_group: Final[Callable[[bytes], DataGroup]] = msgspec.msgpack.Decoder(DataGroup).decode
@@ -154,7 +155,7 @@ class Ledger(GroupMachine):
         self._groups = {int.from_bytes(key[1:], "big"): _decode_group(row) for key, row in table.scan(b"g", b"h")}
         self._changed_groups: set[GroupId] = set()
         if row is None:
-            self._groups = {group: DataGroup() for group in self._first_groups}
+            self._groups = {group: DataGroup(changed=0) for group in self._first_groups}
             self._changed_groups = set(self._groups)
         self._ranges = RangeMap(table, OwnedRange, self._first_ranges)
         self._snapshot: Snapshot | None = None  # The answer to `ReadClock`, once it was asked after an entry.
@@ -199,6 +200,9 @@ class Ledger(GroupMachine):
                 return self._executed(query.request) or (
                     Forgotten() if query.first_start < self._state.expired else None
                 )
+            case ReadLastCommit():
+                group = self._groups.get(query.group) or DataGroup()
+                return group.last_commit, group.changed
             case ReadLeases():
                 return self._registry.states(query.ids)
             case ReadDueLeases():
@@ -290,6 +294,7 @@ class Ledger(GroupMachine):
         self._outcomes.add(encode_txn(command.txn), encode(outcome.for_groups))
         for group, index in command.prepared:
             self._need(group, index)
+            self._groups[group].last_commit = command.txn
 
     def _remember(self, request: bytes, timestamp: Timestamp, first_start: Timestamp) -> None:
         self._table.put(b"q" + request, encode((timestamp, first_start)))
@@ -303,7 +308,8 @@ class Ledger(GroupMachine):
         """Replicas of this group must have applied the entry with this index before they answer later reads."""
         if index > self._groups[group].needed:
             self._groups[group].needed = index
-            self._changed_groups.add(group)
+        self._groups[group].changed = self._state.clock
+        self._changed_groups.add(group)
 
     def _abort(self, command: Abort) -> Reply:
         found = self._outcome(command.txn)
@@ -394,7 +400,7 @@ class Ledger(GroupMachine):
         if command.group not in self._groups:
             if command.floor < self._state.forgotten:
                 return Forgotten()
-            self._groups[command.group] = DataGroup(0, command.floor)
+            self._groups[command.group] = DataGroup(0, command.floor, changed=0)
             self._changed_groups.add(command.group)
         return Done()
 

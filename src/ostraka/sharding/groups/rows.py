@@ -1,6 +1,7 @@
 """Rows of the groups of a sharded keyspace. The state machines describe which rows they have.
 
 Fields are only added at the end, with a default: members of earlier versions have written these rows.
+These members drop the fields that `tears` compares. So those may differ between replicas, and no command depends on them.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from ostraka.model.ids import Index
-from ostraka.sharding.commands import BatchPrepared, Executed, KeyRange, Prepared, Reserved, Timestamp, Write
+from ostraka.sharding.commands import BatchPrepared, Executed, KeyRange, Prepared, Reserved, Timestamp, TxnId, Write
 
 
 class LedgerState(msgspec.Struct, array_like=True):
@@ -25,15 +26,20 @@ class DataGroup(msgspec.Struct, array_like=True):
 
     needed: Index = 0  # The entry with the newest `Prepare` of a committed transaction.
     floor: Timestamp = 0  # The group refuses transactions that began earlier, and has no locks of them.
+    last_commit: TxnId | None = None  # The last committed transaction with locks in the group.
+    changed: Timestamp | None = None  # The clock after that commit, or after a later move to the group. None: unknown.
 
 
 class ShardState(msgspec.Struct, array_like=True):
-    """The limits of a data group. They never decrease."""
+    """The limits of a data group, and its progress. They never decrease."""
 
     floor: Timestamp = 0  # Transactions that began earlier are refused.
     compacted: Timestamp = 0  # Reads at older timestamps are refused.
     sweep_from: bytes | None = None  # The change id at which the removal of compacted versions continues.
     retained: int = 0  # The number of the last compacted revisions of which nothing is removed yet.
+    # No later entry has prepared a transaction or loaded versions. Unlike the log, it does not grow in an election.
+    prepared: Index | None = None  # None: unknown.
+    last_commit: tuple[TxnId, Timestamp] | None = None  # The resolved transaction with the highest timestamp.
 
     @property
     def removable(self) -> Timestamp:

@@ -5,6 +5,7 @@ Rows, by their first byte:
     k      the keys of each lease, as in `database.lease`
     p txn  a prepared transaction: `rows.PreparedTxn`
     t txn  a transaction that was resolved here, until the floor has passed it; so it can't be prepared again
+           The value is empty, or `_WAS_ABORTED`.
     o key  the `HeldRange` that begins with this key
     z      `ShardState`
 The versions of one key are written in the order of their revisions. Those of different keys are not: a transaction may
@@ -79,12 +80,14 @@ from ostraka.sharding.commands import (
     Prepare,
     PrepareBatch,
     Prepared,
+    Progress,
     ReadAt,
     ReadChanges,
     ReadKeys,
     ReadLeaseKeys,
     ReadLoad,
     ReadOlderVersions,
+    ReadProgress,
     ReadVersions,
     Reserve,
     Reserved,
@@ -135,6 +138,7 @@ INVALID_COPY: Final = Failure(
 )
 
 
+_WAS_ABORTED: Final = b"a"
 _revision: Final = attrgetter("revision")
 _sub: Final = attrgetter("sub")
 _decode_state: Final[Callable[[bytes], ShardState]] = msgspec.msgpack.Decoder(ShardState).decode
@@ -171,7 +175,8 @@ class Shard(GroupMachine):
     def _load(self) -> None:
         table = self._table
         row = table.get(b"z")
-        self._state = ShardState(self._first_compacted, self._first_compacted) if row is None else _decode_state(row)
+        first = ShardState(self._first_compacted, self._first_compacted, prepared=0)
+        self._state = first if row is None else _decode_state(row)
         self._saved_state = row
         self._holdings = Holdings(table, self._first_ranges if row is None else ())
         self._locks = Locks(table)
@@ -184,6 +189,8 @@ class Shard(GroupMachine):
         # The present entry's limits for results: for `Execute` at False, and for `ExecuteWithinLimits` at True.
         self._budgets: dict[bool, ResultBudget] = {}
         self._deleted_bytes = self._previous_bytes = 0
+        if self._state.prepared is None:
+            self._state.prepared = entry.index - 1
 
     def _save(self) -> None:
         self._changes.sort(key=_revision)  # Changes of one revision stay in the order of `sub`.
@@ -217,6 +224,9 @@ class Shard(GroupMachine):
                 return HeldRanges(
                     self._holdings.all(), state.floor, state.compacted, is_sweeping, newest, state.retained
                 )
+            case ReadProgress():
+                lacks_commit = query.committed is not None and not self._may_have_committed(query.committed)
+                return Progress(self.answer(ListHeldRanges()), state.prepared, state.last_commit, lacks_commit)
             case Prepare():
                 return self._prepare_refusal(query)
             case Execute():
@@ -235,6 +245,12 @@ class Shard(GroupMachine):
                 return read_history(self._table, query, state.compacted or -1)
             case _:
                 raise TypeError(f"not a query of a data group: {query!r}")
+
+    def _may_have_committed(self, txn: TxnId) -> bool:
+        """True if this transaction has locks, was resolved as committed, or is too old to tell."""
+        if txn.start < self._state.floor or self._locks.get(txn) is not None:
+            return True
+        return self._resolved.get(encode_txn(txn)) == b""
 
     def _read_keys(self, query: ReadKeys) -> FoundKeys:
         answers: FoundKeys = []
@@ -349,6 +365,7 @@ class Shard(GroupMachine):
         reply = BatchPrepared(self._index, tuple(refused))
         shared = tuple([range_of(key) for key in reads if key not in writes])
         self._locks.add(command.txn, PreparedTxn(0, shared, tuple(writes.values()), reply))
+        self._state.prepared = self._index
         return reply
 
     def accepts(self, part: Part, written: Container[bytes]) -> bool:
@@ -486,6 +503,7 @@ class Shard(GroupMachine):
         reply: Prepared | Executed | Reserved,
     ) -> Reply:
         self._locks.add(command.txn, PreparedTxn(command.first_start, reads, writes, reply))
+        self._state.prepared = self._index
         return reply
 
     def _resolve(self, command: Resolve) -> Reply:
@@ -497,8 +515,12 @@ class Shard(GroupMachine):
                 self.write_parts(prepared.writes, outcome.timestamp, set(outcome.skipped))
             elif outcome != ABORTED:
                 self.write(prepared.writes, outcome)
+            timestamp = outcome.timestamp if isinstance(outcome, BatchOutcome) else outcome
+            last = self._state.last_commit
+            if timestamp > (ABORTED if last is None else last[1]):
+                self._state.last_commit = txn, timestamp
             if txn.start >= self._state.floor:  # The floor refuses all others.
-                self._resolved.add(encode_txn(txn), b"")
+                self._resolved.add(encode_txn(txn), _WAS_ABORTED if timestamp == ABORTED else b"")
         return Done()
 
     def _write(self, write: Write, timestamp: Timestamp, sub: int) -> None:
@@ -587,6 +609,7 @@ class Shard(GroupMachine):
             self._holdings.hold(command, Holding.ARRIVING)
             load_versions(self._table, command)
             self._newest = max([self._newest, *[each.mod_revision for each in command.versions]])
+        self._state.prepared = self._index
         return Loaded(self._index)
 
     def _adopt(self, command: Adopt) -> Reply:

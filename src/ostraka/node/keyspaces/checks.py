@@ -1,0 +1,144 @@
+"""The checks of a keyspace's data groups on one node: steps wait until their group was compared with the ledger.
+
+A disk goes back to an older copy only while its process is down. So a result stays valid until this node restarts, or
+meets a new process of the ledger. A data group's new processes check it themselves before they serve other nodes.
+
+A tear is not stored, and its check is repeated. So the keyspace serves again once its nodes have the right disks.
+
+Evidence: tests/node/remote/test_torn_keyspaces.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ostraka.database.commands import VERSION_13, Keyspace
+from ostraka.errors import NotLeader, OstrakaError, Refused
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
+from ostraka.node.host import Host
+from ostraka.node.reads.waiting import Ready
+from ostraka.sharding.steps import Work
+from ostraka.sharding.tears import Tear, find_tear
+
+RETRY_PAUSE: Final[Duration] = 250 * MILLISECOND
+"""The pause before a check is repeated that got no answer, or has found a tear."""
+
+WAY_OUT: Final = (
+    "stop the nodes, and give them their newest disks again; if those are lost, save the keyspace with `ostraka recover "
+    "--save-keyspaces`, delete it with --force, and restore it (see docs/backup.md)"
+)
+
+Run = Callable[[Work[Tear | None], Callable[[Tear | None, OstrakaError | None], None]], None]
+
+
+class GroupChecks:
+    """The results for one keyspace, and the steps that wait for them."""
+
+    def __init__(self, host: Host, keyspace: Keyspace, version: Callable[[], int], run: Run) -> None:
+        """`version`: the cluster's command version. `run` runs a work of the keyspace."""
+        self.passed: Final = {keyspace.ledger}  # The groups that get steps.
+        self.tears: Final[dict[GroupId, Tear]] = {}
+        self.has_ended = False
+        self._host: Final = host
+        self._keyspace: Final = keyspace
+        self._version: Final = version
+        self._run: Final = run
+        self._waiting: Final[dict[GroupId, list[Ready]]] = {}  # For each running check.
+        self._outdated: Final[set[GroupId]] = set()  # Their running checks may have asked an earlier process.
+        self._paused: Final[set[GroupId]] = set()
+        self._skipped: Final[set[GroupId]] = set()  # They have passed because some nodes don't know the queries.
+        self._lives: Final[dict[NodeId, int]] = {}  # The last process of each of the ledger's nodes.
+
+    @property
+    def problem(self) -> str:
+        """The tear in an operator's words; "": none is known."""
+        if not self.tears:
+            return ""
+        group = min(self.tears)
+        return (
+            f"the keyspace {self._keyspace.name} is torn, and is not served: its group {group} "
+            f"{self.tears[group].value}, so some disks are older copies"
+        )
+
+    def refusal(self) -> Refused:
+        """The error for requests while the keyspace is torn."""
+        return Refused(f"{self.problem}; {WAY_OUT}")
+
+    def wait(self, group: GroupId, ready: Ready) -> None:
+        """Call `ready` when a group that has not passed was checked. It gets NotExecuted unless it has passed then."""
+        if group in self.tears:
+            ready(self.refusal())
+        elif group in self._waiting:
+            self._waiting[group].append(ready)
+        else:
+            self._waiting[group] = [ready]
+            self._check(group)
+
+    def begin(self, group: GroupId) -> None:
+        """Check a group in the background, until it has passed."""
+        if group not in self.passed and group not in self._waiting and group not in self._paused:
+            self._waiting[group] = []
+            self._host.clock.call_soon(partial(self._host.attempt, partial(self._check, group)))
+
+    def doubt(self, group: GroupId) -> None:
+        """Check a data group again before its next step."""
+        if group != self._keyspace.ledger:
+            self.passed.discard(group)
+            self.begin(group)
+
+    def note_ledger(self, node: NodeId, life: int) -> None:
+        """Note the process that answers for the ledger. A new one may have an older disk."""
+        if self._lives.get(node) != life:
+            self._lives[node] = life
+            self._outdated.update(self._waiting)
+            for group in sorted(self.passed):
+                self.doubt(group)
+
+    def note_version(self) -> None:
+        """Make up for the skipped checks once the cluster is upgraded."""
+        if self._skipped and self._version() >= VERSION_13:
+            for group in sorted(self._skipped):
+                self.doubt(group)
+            self._skipped.clear()
+
+    def _check(self, group: GroupId) -> None:
+        self._outdated.discard(group)
+        if self._version() < VERSION_13:
+            self._skipped.add(group)
+            self._checked(group, None, None)
+        else:
+            self._run(find_tear(self._keyspace.ledger, group), partial(self._checked, group))
+
+    def _checked(self, group: GroupId, tear: Tear | None, error: OstrakaError | None) -> None:
+        if error is not None:
+            error = NotLeader(f"the group {group} could not be compared with its ledger: {error}")
+        elif group in self._outdated:
+            self._check(group)
+            return
+        else:
+            self._record(group, tear)
+            error = None if tear is None else self.refusal()
+        if error is not None and group not in self._paused:
+            self._paused.add(group)
+            self._host.clock.call_at(self._host.clock.now() + RETRY_PAUSE, partial(self._repeat, group))
+        for ready in self._waiting.pop(group):
+            ready(error)
+
+    def _record(self, group: GroupId, tear: Tear | None) -> None:
+        was_torn = bool(self.tears)
+        if tear is None:
+            self.tears.pop(group, None)
+            self.passed.add(group)
+        else:
+            self.tears[group] = tear
+        if self.tears and not was_torn:
+            self._host.say(str(self.refusal()))
+        elif was_torn and not self.tears:
+            self._host.say(f"the groups of the keyspace {self._keyspace.name} agree again, so it is served")
+
+    def _repeat(self, group: GroupId) -> None:
+        self._paused.discard(group)
+        if not self.has_ended and not self._host.stopped:
+            self.begin(group)

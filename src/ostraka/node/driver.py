@@ -16,6 +16,7 @@ from ostraka.model.effects import Record
 from ostraka.model.events import Event
 from ostraka.model.ids import Duration, GroupId, Index, Instant, NodeId, SaveToken
 from ostraka.model.placement import log_id
+from ostraka.node.recovery.forks import Eras
 from ostraka.node.replica_ids import ReplicaIds
 
 
@@ -27,6 +28,7 @@ class Driver(ABC):
         self.id: Final = group_id
         self.log_id: Final = log_id(group_id, since)
         self.ids: Final = ReplicaIds(node, since)
+        self.eras: Final = Eras()
         self.can_recover_log: Final = can_recover_log  # See `Consensus`.
         self.inbox: list[Event] = []  # The events for the next turn.
         self.deadline: Instant | None = None  # The replica's deadline after its last step.

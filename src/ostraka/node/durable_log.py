@@ -112,12 +112,15 @@ class DurableLog:
             if token > effect.after:
                 break
             durable = max(durable, sequence)  # The message waits for this save.
-        to, ids = effect.to, driver.ids
+        to, ids, era, applied = effect.to, driver.ids, driver.eras.last, driver.applied
         if ids.added:
             log = own.life, own.generation, own.began, durable
-            frame, to = wire.encode_for_replicas(driver.id, effect.message, log, ids.since, to), ids.nodes_of(to)
+            frame = wire.encode_for_replicas(driver.id, effect.message, log, ids.since, to, era, applied)
+            to = ids.nodes_of(to)
         else:
-            frame = wire.encode_message(driver.id, effect.message, own.life, own.generation, own.began, durable)
+            frame = wire.encode_message(
+                driver.id, effect.message, own.life, own.generation, own.began, durable, era, applied
+            )
         if effect.after > driver.saved:
             place = len(driver.unsent)
             while place and driver.unsent[place - 1][0] > effect.after:

@@ -130,6 +130,7 @@ class Group(Driver):
         applied = self.table.get(APPLIED)
         self.meta = genesis(members) if applied is None else decode_meta(applied)
         self.flushed = self.meta.index
+        self.eras.load(self.table, self.meta.index)
         self.snapshots.drop_leftovers()
         self.engine = restore(self.meta)
         self.deadline = self.engine.deadline
@@ -337,6 +338,7 @@ class Group(Driver):
         if self._uncommitted:
             self._uncommitted = 0
             self.table.put(APPLIED, _encode(self.meta))
+            self.eras.save(self.table, self.meta.index)
         self.table.commit()
 
     def commit_all(self) -> None:
@@ -424,6 +426,8 @@ class Group(Driver):
             callers = awaited.get(entry.index, _NO_CALLERS)
             outcome = self.machine.apply(entry, self.table, callers)
             self.has_partial_entry = False
+            if not self.byzantine:  # Its checkpoints have digests.
+                self.eras.note(entry, self.meta.epoch)
             self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
             size = entry.size()
             self.unflushed_bytes += size
@@ -512,6 +516,7 @@ class Group(Driver):
         assert applied is not None, "checked when it was fetched"
         self.meta = decode_meta(applied)
         self.flushed = self.meta.index
+        self.eras.load(self.table, self.meta.index)
         self._host.metrics.snapshots_installed += 1
         self._load_state()
         self.add_event(events.SnapshotInstalled(self.meta))

@@ -16,6 +16,7 @@ from ostraka.node.driver import Driver
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.keyspaces.calls import PeerCalls
+from ostraka.node.recovery import forks
 from ostraka.node.recovery.probation import Probation
 from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.storage.identity import Identity
@@ -135,6 +136,8 @@ class Links:
 
     def _deliver(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> None:
         """Pass on a message, unless it is for an earlier or a later replica of its group on this node."""
+        if not self._has_same_history(driver, sender, said):
+            return
         ids = driver.ids
         if type(said) is wire.ReplicaMessage:
             sender, is_addressed = ids.learn(sender, said.since), ids.own in said.to
@@ -144,6 +147,16 @@ class Links:
             driver.received(sender, said.message)
         else:
             self._host.metrics.messages_discarded += 1
+
+    def _has_same_history(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> bool:
+        is_known = sender in driver.eras.forked
+        if driver.eras.admits(sender, said, driver.applied):
+            return True
+        self._host.metrics.messages_discarded += 1
+        if not is_known:
+            self._host.say(f"{forks.describe(driver.id, f'{sender:x}')}; {forks.WAY_OUT}")
+            self._groups[driver.id].catch_up()  # Only the side with a quorum serves local reads again.
+        return False
 
     # Probation.
 

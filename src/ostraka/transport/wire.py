@@ -64,6 +64,14 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Base class of all frames after the handshake."""
 
 
+class Era(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A part of a group's history: see `node.recovery.forks`."""
+
+    first: Index
+    epoch: Epoch
+    life: int  # That of the first batch. 0: the era has no requests.
+
+
 class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
     """A consensus message, which the engine decodes, and the sender's log: see `node.recovery.rollback`."""
 
@@ -73,13 +81,14 @@ class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
     generation: int = 0
     began: int = 0  # Sequence number of the log's last record at the start of this process.
     durable: int = 0  # Sequence number up to which the log is durable.
+    since: int = 0  # In a `ReplicaMessage`: with the sending node, this identifies the sending replica.
+    to: tuple[NodeId, ...] = ()  # In a `ReplicaMessage`: the ids of the receiving replicas.
+    era: Era | None = None  # That of the entry `applied`. None: unknown.
+    applied: Index = 0
 
 
 class ReplicaMessage(ConsensusMessage, frozen=True, gc=False, tag=40):
     """A consensus message in a group with added replicas, whose ids are not those of nodes: see `model.placement`."""
-
-    since: int = 0  # With the sending node, this identifies the sending replica.
-    to: tuple[NodeId, ...] = ()  # The ids of the receiving replicas.
 
 
 class Usage(Frame, frozen=True, gc=False, tag=41):
@@ -272,18 +281,31 @@ def refusal_statement(member: NodeId, disk: int, removed: bool) -> bytes:
 
 
 def encode_message(
-    group: GroupId, message: Message, life: int = 0, generation: int = 0, began: int = 0, durable: int = 0
+    group: GroupId,
+    message: Message,
+    life: int = 0,
+    generation: int = 0,
+    began: int = 0,
+    durable: int = 0,
+    era: Era | None = None,
+    applied: Index = 0,
 ) -> bytes:
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
     # Making a `Raw` first would copy the message.
-    return _encode(ConsensusMessage(group, message, life, generation, began, durable))  # type: ignore[arg-type]
+    return _encode(ConsensusMessage(group, message, life, generation, began, durable, 0, (), era, applied))  # type: ignore[arg-type]
 
 
 def encode_for_replicas(
-    group: GroupId, message: Message, log: tuple[int, int, int, int], since: int, to: tuple[NodeId, ...]
+    group: GroupId,
+    message: Message,
+    log: tuple[int, int, int, int],
+    since: int,
+    to: tuple[NodeId, ...],
+    era: Era | None,
+    applied: Index,
 ) -> bytes:
-    """Encode a message as `ReplicaMessage`. `log`: the last four arguments of `encode_message`."""
-    return _encode(ReplicaMessage(group, message, *log, since, to))  # type: ignore[arg-type]
+    """Encode a message as `ReplicaMessage`. `log`: its fields from `life` to `durable`."""
+    return _encode(ReplicaMessage(group, message, *log, since, to, era, applied))  # type: ignore[arg-type]
 
 
 def find_mismatch(hello: Hello, mine: Hello) -> str:

@@ -4,6 +4,9 @@ Each group continues from its most advanced table and log, like the default grou
 transactions are committed. If the survivors lack a part of a transaction, the state is the one before it. So the state
 contains each transaction whole, unless the survivors have no replica of some group.
 
+The directories may also be copies from different moments: see `sharding.tears`. Then the state is the last one before
+the tear, as far as the history of the keys still has it.
+
 Without the ledger, each other group gives its newest versions, and all prepared transactions count as aborted.
 """
 
@@ -20,9 +23,10 @@ from ostraka.backup.export import with_digest
 from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
 from ostraka.backup.recovery.survivors import Recovered
+from ostraka.database import mvcc
 from ostraka.database.cluster.keyspaces import first_revision
 from ostraka.database.commands import Keyspace
-from ostraka.model.ids import GroupId
+from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Machine, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis, pack
@@ -35,14 +39,20 @@ from ostraka.sharding.commands import (
     ListPrepared,
     Outcome,
     OwnedRange,
+    Progress,
     ReadClock,
+    ReadLastCommit,
     ReadOutcomes,
+    ReadProgress,
     Resolve,
     Snapshot,
     Timestamp,
     encode,
 )
 from ostraka.sharding.groups.holdings import READABLE
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.steps import Ask
+from ostraka.sharding.tears import Tear, find_tear, is_behind
 
 
 class SurvivingKeyspace:
@@ -61,19 +71,36 @@ class SurvivingKeyspace:
         self._machines: Final[dict[GroupId, Machine]] = {}
         self.has_gaps = False  # True if older entries of the logs are lost, or the outcome of a transaction.
         self.revision: Timestamp = 0
+        self._is_complete = False  # True if the data groups have all entries that the ledger needs for `revision`.
+        self._prepared: Final[dict[GroupId, Index | None]] = {}  # See `Progress`.
         for group in reversed(keyspace.groups):  # The ledger comes last: it names log entries of the others.
             self._continue(group)
+        others = [] if self.lost_groups else [each for each in self._machines if each != self._ledger]
+        limits = [self._last_before(group, tear) for group in others if (tear := self._find_tear(group))]
+        # The replicas of a minority lag by different amounts. That alone is no tear.
+        self.is_torn: Final = bool(limits) and (self.has_all_commits or min(limits) < self.revision)
         for group in self._machines:
             self._resolve(group)
+        held = {each: self._ask(each, ListHeldRanges()) for each in self._machines if each not in self.lost_groups}
+        self._newest: Final = max([self.revision, *[each.newest for each in held.values()]])
         self._ranges: list[OwnedRange] = []
         if self._ledger in self.lost_groups:
-            held = {each: self._ask(each, ListHeldRanges()) for each in self._machines if each not in self.lost_groups}
-            self._ranges = newest_copies(held, self._ledger)
-            self.revision = max([self.revision, *[each.newest for each in held.values()]])
+            self._ranges, self.revision = newest_copies(held, self._ledger), self._newest
+        elif self.is_torn:
+            self._ranges, self.revision = newest_copies(held, self._ledger), min([self.revision, *limits])
+            is_compacted = any(each.compacted > self.revision for each in held.values())
+            if is_compacted or not all(each.epoch for each in self._ranges):
+                self.has_gaps, self.revision = True, self._newest
+        else:
+            self.has_gaps |= not self._is_complete
 
-    def backup(self) -> Iterator[bytes]:
-        """A backup of the keyspace, in pieces, for `ostraka keyspace restore`."""
-        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, self.revision, self._ranges).buckets)
+    def backup(self, is_newest: bool = False) -> Iterator[bytes]:
+        """A backup of the keyspace, in pieces, for `ostraka keyspace restore`.
+
+        `is_newest`: with all versions of a torn keyspace, also those of incomplete transactions.
+        """
+        revision = self._newest if is_newest else self.revision
+        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges).buckets)
 
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.survivors, self._recovered.placements.groups.get(group)
@@ -100,12 +127,13 @@ class SurvivingKeyspace:
         self._tables[group], self._machines[group] = table, self._make_machine(group, table)
         self._last[group] = Entry(applied.index, applied.epoch, applied.stamp)
         if group == self._ledger:
-            self.has_gaps = self.has_gaps or not self._advance()
+            self._advance()
         for entry in log.entries:  # The changes stay in memory, since the table is never committed.
             self._machines[group].apply(entry, table)
             self._last[group] = entry
             if group == self._ledger:
                 self._advance()
+        self._prepared[group] = self._ask(group, ReadProgress(None)).prepared
 
     def _make_machine(self, group: GroupId, table: Table) -> Machine:
         keyspace, replication = self._keyspace, self._recovered.placements.keyspaces.get(self._keyspace.number)
@@ -113,18 +141,47 @@ class SurvivingKeyspace:
         with_group = replace(keyspace, data=(*keyspace.data, group))
         return machines(with_group, first_revision(self._recovered.table, self.name), first_groups)[group](table)
 
-    def _advance(self) -> bool:
+    def _advance(self) -> None:
         """Take the ledger's clock as the revision if the data groups have all that was committed until then."""
         snapshot: Snapshot = self._ask(self._ledger, ReadClock())
         for group in snapshot.needed:
             if group not in self._last:  # The surviving members had not learned of this group yet.
                 self._continue(group)
-        is_complete = all(
-            self._last[group].index >= needed or group in self.lost_groups for group, needed in snapshot.needed.items()
-        )
+        is_complete = all(self._has_entry(*each) for each in snapshot.needed.items())
         if is_complete or not self.revision:
-            self.revision = snapshot.timestamp
-        return is_complete
+            self.revision, self._is_complete = snapshot.timestamp, is_complete
+
+    def _has_entry(self, group: GroupId, needed: Index) -> bool:
+        prepared = self._prepared.get(group)
+        return group in self.lost_groups or (self._last[group].index if prepared is None else prepared) >= needed
+
+    def _find_tear(self, group: GroupId) -> Tear | None:
+        work, answer = find_tear(self._ledger, group), None
+        try:
+            while True:
+                step = work.send(answer)
+                answer = self._ask(step.group, step.query) if isinstance(step, Ask) else None
+        except StopIteration as end:
+            tear: Tear | None = end.value
+        needed = self._ask(self._ledger, ReadClock()).needed.get(group, 0)
+        return tear or (None if self._has_entry(group, needed) else Tear.BEHIND)
+
+    def _last_before(self, group: GroupId, tear: Tear) -> Timestamp:
+        """A revision up to which this group and the ledger have the same transactions."""
+        snapshot: Snapshot = self._ask(self._ledger, ReadClock())
+        committed, changed = self._ask(self._ledger, ReadLastCommit(group))
+        progress: Progress = self._ask(group, ReadProgress(committed))
+        if tear is Tear.BEHIND:
+            # A group that has seen a timestamp had prepared all transactions that committed until then.
+            return self.revision if self._is_complete else max(progress.held.newest, 1)
+        self.has_gaps |= is_behind(group, progress, snapshot)  # Each has continued without the other.
+        # The ledger may have used the timestamps of the lost commits again, but not for this group.
+        first = (snapshot.timestamp if changed is None else changed) + 1
+        for _, row in self._tables[group].scan(b"h" + mvcc.encode_change_id(first, 0), b"i"):
+            pair = mvcc.decode_pair(row)
+            if owner_of(snapshot.ranges, pair.key) == group:
+                return pair.mod_revision - 1
+        return snapshot.timestamp
 
     def _ask(self, group: GroupId, query: Any) -> Any:
         return self._machines[group].read(query, self._tables[group])

@@ -119,6 +119,11 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
             print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
         elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")
+        if keyspace.is_torn:
+            newest = directory / f"{each.name}.torn.db"
+            _write(newest, keyspace.backup(is_newest=True))
+            print("  ITS GROUPS ARE FROM DIFFERENT MOMENTS, so later transactions are left out.")
+            print(f"  {newest} has all that is left of them, and may have parts of transactions.")
         placed = recovered.placements.keyspaces.get(each.number)
         settings = (
             f"--groups {placed.first_groups} --replicas {placed.replicas}" if placed else f"--groups {len(each.data)}"

@@ -1,0 +1,85 @@
+"""Detection of a fork: two replicas of one group have applied different entries at the same index.
+
+Consensus rules this out, unless a quorum starts from older copies of its disks, and continues without the replica that
+has more. The engines can't see it then: they trust all committed entries, and the old copies use their epochs again.
+
+So a replica divides its applied entries into *eras*. One begins with each epoch, and with the epoch's first requests,
+which carry a random number of their process. Each message names the sender's era. Replicas that differ drop each
+other's messages. So the side without a quorum serves nothing, and keeps its data.
+
+Evidence: tests/node/test_forks.py. Limits: docs/decisions/0041-groups-are-compared-with-the-ledger.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ostraka.model.ids import DEFAULT_GROUP, Epoch, GroupId, Index, NodeId
+from ostraka.model.machine import Table
+from ostraka.model.requests import Entry
+from ostraka.transport.wire import ConsensusMessage, Era
+
+MAX_ERAS: Final = 32
+"""Number of the last eras that a replica remembers."""
+
+WAY_OUT: Final = (
+    "stop the nodes, and give them their newest disks again; or else save the data of the side without a quorum with "
+    "`ostraka recover`, remove its nodes, and add new ones (see docs/backup.md)"
+)
+
+_ROW: Final = b"\x00eras"
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(tuple[Index, list[Era]]).decode
+
+
+def describe(group: GroupId, other: str) -> str:
+    """A fork in an operator's words."""
+    name = "the default group" if group == DEFAULT_GROUP else f"the group {group}"
+    return f"this node and {other} have different histories of {name}, so some disks are older copies"
+
+
+class Eras:
+    """The last eras of one replica, and the nodes whose replicas have other ones."""
+
+    def __init__(self) -> None:
+        self.last: Era | None = None  # None: unknown until the next epoch.
+        self.forked: Final[dict[NodeId, int]] = {}  # With the life of the process that has shown it.
+        self._eras: list[Era] = []
+
+    def load(self, table: Table, applied: Index) -> None:
+        """Read the eras of a state. An earlier release applies entries without them, which makes them useless."""
+        row = table.get(_ROW)
+        index, eras = (0, []) if row is None else _decode(row)
+        self._eras = eras if index == applied else []
+        self.last = self._eras[-1] if self._eras else None
+
+    def save(self, table: Table, applied: Index) -> None:
+        if self._eras:
+            table.put(_ROW, _encode((applied, self._eras)))
+
+    def note(self, entry: Entry, before: Epoch) -> None:
+        """Note an applied entry. `before`: the epoch of the previous one."""
+        if entry.epoch != before or (self.last is not None and not self.last.life and entry.batches):
+            self.last = Era(entry.index, entry.epoch, entry.batches[0].life if entry.batches else 0)
+            self._eras = [*self._eras[1 - MAX_ERAS :], self.last]
+
+    def admits(self, sender: NodeId, message: ConsensusMessage, applied: Index) -> bool:
+        """False if the sender has applied other entries. `applied`: the last entry of this replica.
+
+        If its era begins later, only the sender can compare, and the last result for its process holds.
+        """
+        era, life, common = message.era, message.life, min(applied, message.applied)
+        own = self._era_at(common) if era is not None and era.first <= common else None
+        if own is not None and own != era:
+            self.forked[sender] = life
+        elif self.forked and (own is not None or self.forked.get(sender) != life):
+            self.forked.pop(sender, None)
+        return sender not in self.forked
+
+    def _era_at(self, index: Index) -> Era | None:
+        for era in reversed(self._eras):
+            if era.first <= index:
+                return era
+        return None

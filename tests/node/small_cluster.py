@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import heapq
 import itertools
 import random
@@ -200,6 +201,15 @@ class Cluster:
     def restart(self, number):
         node = self.kill(number)
         return self.start(number, node.disk.files, node.store)
+
+    def stop_and_copy(self, number):
+        """Kill a node, and return its stored data for `start_from`."""
+        node = self.kill(number)
+        return node.disk.files, node.store
+
+    def start_from(self, number, image):
+        files, store = image
+        return self.start(number, copy.deepcopy(files), store.copy())
 
     def until(self, condition, seconds=30):
         """Let time pass until the condition holds, and return its value."""

@@ -49,7 +49,7 @@ class LocalKeyspace:
             for group, machine in machines(KEYSPACE).items()
         }
         self.host.start()
-        checks = GroupChecks(self.host, KEYSPACE, lambda: COMMAND_VERSION, lambda *work: self.runner.run(*work))
+        checks = GroupChecks(self.host, KEYSPACE, lambda: COMMAND_VERSION, self._run_check)
         checks.begin(RIGHT)
         routes = Routes(self.host, LEDGER, 5 * SECOND, lambda: COMMAND_VERSION, lambda _: (), checks)
         for group in self.groups.values():
@@ -61,6 +61,9 @@ class LocalKeyspace:
         self.proposed = []  # All commands since then, in their order.
         for group in self.groups.values():
             group.observers.append(self._record)
+
+    def _run_check(self, work, done):
+        self.runner.run(work, done)
 
     def _record(self, entry, outcome):
         for batch in entry.batches:

@@ -26,8 +26,8 @@ RETRY_PAUSE: Final[Duration] = 250 * MILLISECOND
 """The pause before a check is repeated that got no answer, or has found a tear."""
 
 WAY_OUT: Final = (
-    "stop the nodes, and give them their newest disks again; if those are lost, save the keyspace with `ostraka recover "
-    "--save-keyspaces`, delete it with --force, and restore it (see docs/backup.md)"
+    "stop the nodes, and give them their newest disks again; if those are lost, save the keyspace with "
+    "`ostraka recover --save-keyspaces`, delete it with --force, and restore it (see docs/backup.md)"
 )
 
 Run = Callable[[Work[Tear | None], Callable[[Tear | None, OstrakaError | None], None]], None]

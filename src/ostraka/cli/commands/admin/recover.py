@@ -120,7 +120,7 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
         elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")
         if keyspace.is_torn:
-            newest = directory / f"{each.name}.torn.db"
+            newest = directory / f"{each.name}@torn.db"
             _write(newest, keyspace.backup(is_newest=True))
             print("  ITS GROUPS ARE FROM DIFFERENT MOMENTS, so later transactions are left out.")
             print(f"  {newest} has all that is left of them, and may have parts of transactions.")

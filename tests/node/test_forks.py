@@ -1,0 +1,62 @@
+"""Two of three members start from older copies of their disks, and continue without the third."""
+
+import pytest
+
+from ostraka.consensus.multipaxos import MULTIPAXOS
+from ostraka.consensus.raft import RAFT
+from ostraka.database import commands as c
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.model.requests import Entry
+from ostraka.node.recovery.forks import Eras
+from tests.database.dict_table import DictTable
+from tests.node.small_cluster import Cluster
+
+
+def continue_from(cluster, images, keys):
+    """Start members from these disks, and put keys. Returns the disks afterwards."""
+    for number, image in images.items():
+        cluster.start_from(number, image)
+    cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+    for key in keys:
+        cluster.do(c.Put(key.encode(), b""))
+    cluster.wait(1)
+    for node in cluster.nodes.values():
+        node.host.flusher.flush(lambda: None)
+    cluster.wait(0.1)
+    return {number: cluster.stop_and_copy(number) for number in images}
+
+
+def keys_of(node):
+    return "".join(each.key.decode() for each in node.default.query(c.Range(b"a", b"~")).kvs)
+
+
+def serving(cluster, images):
+    """The keys of each member that serves after a start from these disks."""
+    for number, image in images.items():
+        cluster.start_from(number, image).default.catch_up()
+    cluster.wait(8)
+    return {number: keys_of(node) for number, node in cluster.nodes.items() if not node.default.read_waiters.is_behind}
+
+
+@pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
+@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+def test_the_member_with_another_history_serves_nothing_and_keeps_its_keys(consensus, later):
+    cluster = Cluster(consensus)
+    old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
+    newest = continue_from(cluster, old, "abc")
+    forked = continue_from(cluster, {1: old[1], 2: old[2]}, later)
+    assert serving(cluster, newest | forked) == {1: later, 2: later}
+    assert keys_of(cluster.nodes[3]) == "abc"
+    assert any("different histories" in line for node in cluster.nodes.values() for line in node.said)
+    kept = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
+    assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
+
+
+def test_eras_are_forgotten_if_an_earlier_release_has_applied_entries():
+    eras, table = Eras(), DictTable()
+    eras.note(Entry(1, 1, 0), 0)
+    eras.save(table, 5)
+    eras.load(table, 5)
+    assert eras.last is not None
+    eras.load(table, 6)
+    assert eras.last is None

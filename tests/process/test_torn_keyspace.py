@@ -56,9 +56,10 @@ def test_a_torn_keyspace_is_refused_and_recovered_with_whole_transactions(tmp_pa
                         client.get(key)
         assert run(member, "keyspace", "delete", "orders", "--yes") != 0
         cluster.stop()
+        torn = [shutil.copytree(each.data, tmp_path / "torn" / each.name) for each in cluster.all_nodes]
 
         # In one pair the group is ahead of its ledger, and in the other one behind it.
-        for name, pair in {"reverse": (old[0], new[1]), "saved": (member.data, node.data)}.items():
+        for name, pair in {"reverse": (old[0], new[1]), "saved": torn}.items():
             capsys.readouterr()
             assert main(["recover", *map(str, pair), "--save-keyspaces", str(tmp_path / name)]) == 0
             assert saved_pairs(tmp_path / name / "orders.db") == balances(1)

@@ -49,8 +49,8 @@ def test_keyspaces_are_deleted_under_faults(engine):
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_the_keys_of_a_lease_vanish_together_under_faults(engine):
     counts = Counter()
-    for seed in range(max(SEEDS // 5, 1)):
-        faults = None if seed else [Partitions, Crashes]
+    for seed in range(max(SEEDS // 5, 2)):
+        faults = None if seed > 1 else [Partitions, Crashes]
         world = World(seed, nodes=3, consensus=ENGINES[engine], workload="sharded-leases", faults=faults)
         world.run(3 * SECOND)
         counts += world.counts

@@ -337,8 +337,8 @@ class Group(Driver):
             raise StorageError("an error has interrupted an entry of the log, so the table is not changed any more")
         if self._uncommitted:
             self._uncommitted = 0
-            self.table.put(APPLIED, _encode(self.meta))
             self.eras.save(self.table, self.meta.index)
+            self.table.put(APPLIED, _encode(self.meta))
         self.table.commit()
 
     def commit_all(self) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import partial
-from uuid import UUID
+from typing import Annotated
+from uuid import UUID, uuid4
 
 import msgspec
 import pydantic
@@ -16,8 +18,9 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client, unique
-from ostraka.client.collections import indexes
+from ostraka.client.collections import asynchronous, indexes, rewrite
 from ostraka.errors import AlreadyExists, Conflict, Refused
+from tests.client.test_codec import record
 from tests.conftest import CONSENSUS
 
 pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
@@ -57,6 +60,8 @@ class AsModel(pydantic.BaseModel, validate_by_name=True):
 @pytest.fixture(params=["default", "rows"])
 def keyspace(request, endpoint, monkeypatch):
     monkeypatch.setattr(indexes, "STEP_ROWS", 3)
+    monkeypatch.setattr(asynchronous, "READ_ROWS", 3)
+    monkeypatch.setattr(rewrite, "MAX_STEP_ROWS", 3)
     if request.param != "default":
         if CONSENSUS == "pbft":
             pytest.skip("PBFT clusters have no sharded keyspaces")
@@ -226,3 +231,131 @@ def test_a_row_that_would_lose_a_value_is_refused(client):
     visits = client.collection("visits", Visit, key="id")
     visits.insert(Visit(1, Login(id=2, cache="omitted on purpose")))
     assert visits.get(1) == Visit(1, Login(id=2))
+
+
+def version(client, *declared, kind="dataclass", **fields):
+    """The orders with an id and these fields, and their class."""
+    row = record(kind, **{"id": int} | fields)
+    return client.collection("orders", row, key="id", indexes=declared), row
+
+
+def test_search_values_get_the_type_and_serializer_of_their_field(client):
+    as_hex = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.hex)]
+    as_text = Annotated[int | None, pydantic.PlainSerializer(str)]
+    orders, row = version(client, "day", "n", "name", kind="model", id=as_hex, day=date, n=as_text, name=(str, "5"))
+    rows = [row(id=UUID(int=month), day=date(2026, month, 1), n=month) for month in (3, 4)]
+    for each in rows:
+        orders.put(each)
+        assert orders.get(each.id) == orders.get(str(each.id)) == orders.get(each.id.hex) == each
+    assert list(orders.scan(index="day", start=datetime(2026, 3, 1), end=datetime(2026, 4, 1))) == rows[:1]
+    assert list(orders.scan(index="n", start=3.5)) == orders.find(n="4") == orders.find(day="2026-04-01") == rows[1:]
+    for wrong in ({"day": datetime(2026, 3, 1, 9)}, {"day": "March"}, {"name": 5}, {"id": 3}):
+        with pytest.raises(ValueError, match="can't be compared with"):
+            orders.find(**wrong)
+    with pytest.raises(Refused, match="has the key id"):
+        version(client)[0].get(3)
+
+
+def test_none_is_not_before_a_value(client):
+    orders, row = version(client, ("a", "b"), a=int | None, b=int | None)
+    for number, (a, b) in enumerate([(None, None), (None, 1), (1, None), (1, 1), (2, None), (2, 1), (2, 5)]):
+        orders.put(row(id=number, a=a, b=b))
+    for selection, expected in (
+        ({}, [*range(7)]),
+        ({"end": 2}, [2, 3]),
+        ({"start": None, "end": (2, 5)}, [2, 3, 5]),
+        ({"prefix": 2, "end": (2, 5)}, [5]),
+        ({"prefix": None, "end": (None, 5)}, [1]),
+    ):
+        assert ids(orders.scan(index="a", **selection)) == expected
+        assert ids(orders.page(9, index="a", reverse=True, **selection).items) == expected[::-1]
+
+
+@pytest.mark.parametrize("selection", [{}, {"index": "price"}, {"index": "price", "reverse": True}])
+def test_a_scan_visits_each_row_once_while_its_loop_writes(client, selection):
+    orders, row = version(client, "price", price=int)
+    change, visited = -500 if "reverse" in selection else 500, []
+    with client.transaction() as t:
+        for number in range(8):
+            orders.within(t).put(row(id=number, price=number))
+    with client.transaction() as t:
+        mine = orders.within(t)
+        mine.put(row(id=8, price=8))
+        for each in mine.scan(**selection):
+            if not visited:
+                mine.delete(1)
+                mine.put(row(id=7, price=70))
+                mine.insert(row(id=99, price=change))
+            assert each.id not in visited
+            visited.append(each.id)
+            mine.put(replace(each, price=each.price + change))
+    assert [each.price - change for each in orders.scan()] == [0, 2, 3, 4, 5, 6, 70, 8, 0]
+
+
+def test_a_generated_default_is_the_same_for_all_readers(client):
+    (older, old), (orders, _) = version(client), version(client, unique("token"), token=(UUID, uuid4))
+    with orders.watch() as changes:
+        older.put(old(id=0))
+        assert next(changes).row == orders.get(0) == orders.get(0)
+    orders.build_indexes()
+    for number in range(5):
+        older.put(old(id=number))
+    client.delete(prefix="orders/@incomplete/")  # As if an older client had written them.
+    with client.transaction() as t:
+        rows = list(orders.within(t).scan(index="token", start=UUID(int=0)))
+    assert rows == sorted(orders.scan(), key=lambda each: each.token) and len(rows) == 5
+
+
+def test_row_and_index_agree_after_a_new_default_or_validator(client):
+    (older, old), (first, row) = version(client), version(client, "name", name=(str, "ann"))
+    older.put(old(id=1))
+    first.put(row(id=2, name="BOB"))
+    second, _ = version(client, "name", kind="model", name=(Annotated[str, pydantic.AfterValidator(str.lower)], "eve"))
+    assert [each.name for each in second.scan()] == ["ann", "BOB"]
+    assert second.find(name="ann") + second.find(name="BOB") == list(second.scan())
+    second.rewrite("lower")
+    assert ids(second.find(name="bob")) == [2] and ids(second.find(name="ann")) == [1]
+
+
+@pytest.mark.parametrize("interruption", [ZeroDivisionError, KeyboardInterrupt])
+def test_a_rewrite_changes_each_row_once_despite_interruptions_and_writes(client, interruption):
+    (orders, row), (newer, new) = version(client, "cents", cents=int), version(client, cents=int, note=str)
+    for number in range(8):
+        newer.put(new(id=number, cents=number, note="kept"))
+    seen, reports = set(), []
+
+    def multiply(order):
+        is_first = order.id not in seen
+        seen.add(order.id)
+        if is_first and order.id == 4:
+            raise interruption
+        if is_first and order.id == 7:
+            with ThreadPoolExecutor() as other_program:
+                other_program.submit(newer.put, new(id=7, cents=9, note="kept")).result()
+        return row(id=order.id, cents=100 * order.cents)
+
+    with pytest.raises(interruption):
+        orders.rewrite("cents", multiply, progress=reports.append)
+    assert reports == [3]
+    assert orders.rewrite("cents", multiply) == orders.rewrite("cents", multiply) == 8
+    assert [each.cents for each in orders.scan(index="cents")] == [*range(0, 700, 100), 900]
+    assert {each.note for each in newer.scan()} == {"kept"}
+
+
+def test_a_rewrite_retypes_and_removes_indexed_fields(client):
+    older, old = version(client, "zip", "fax", zip=int, fax=str)
+    older.put(old(id=1, zip=1067, fax="1"))
+    orders, row = version(client, "zip", zip=str)
+    convert = partial(orders.rewrite, "zip", lambda each: row(id=each.id, zip=f"{each.zip:05}"), old_class=old)
+    for mistake, error, text in (
+        (convert, Refused, "fax can't be removed while it has an index"),
+        (lambda: older.rewrite("a", remove=["fax"]), ValueError, "still has the field fax"),
+        (lambda: older.rewrite("a", lambda each: None), TypeError, "must return the new row"),
+        (lambda: older.rewrite("a", partial(replace, id=2)), ValueError, "can't change the key"),
+    ):
+        with pytest.raises(error, match=text):
+            mistake()
+    orders.drop_index("fax")
+    orders.drop_index("zip")
+    assert convert() == 1 and orders.find(zip="01067") == [row(id=1, zip="01067")]
+    assert json.loads(client.get("orders/@row/p500:1#").value) == {"id": 1, "zip": "01067"}

@@ -11,6 +11,7 @@ Evidence: tests/client/test_transactions.py, which compares random transactions 
 from __future__ import annotations
 
 import asyncio
+import copy
 import random
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -295,6 +296,13 @@ class AsyncTransaction(AsyncBasicKV):
         """Put or delete (None) a key, without reading it."""
         self._check_open()
         self._writes[key] = _Write(value)
+
+    def _without_later_writes(self) -> Self:
+        """A view for reads, which count as this transaction's, but don't show what it writes from now on."""
+        assert self._snapshot, "the view would choose another snapshot"
+        view = copy.copy(self)
+        vars(view)["_writes"] = dict(self._writes)
+        return view
 
     async def _reserve(self, snapshot: int, reads: Any, writes: list[bytes]) -> Any:
         """Wait for the keys of an attempt with this snapshot. Returns the `ReserveResponse`."""

@@ -20,6 +20,7 @@ class DeclaredField(NamedTuple):
     """A field of a record: a dataclass, a `msgspec.Struct`, a class of attrs, or a model of pydantic."""
 
     stored_name: str
+    annotation: Any
     types: Types
     default: Any = None  # None also if it has no constant default.
     has_factory: bool = False
@@ -75,18 +76,20 @@ def _declared_fields(kind: Any) -> Iterator[tuple[str, DeclaredField]]:
         for name, info in kind.model_fields.items():
             if not info.exclude:
                 default = None if info.is_required() or info.default_factory else info.default
-                yield name, DeclaredField(name, types_of(info.annotation), default, bool(info.default_factory))
+                types = types_of(info.annotation)
+                yield name, DeclaredField(name, info.annotation, types, default, bool(info.default_factory))
         return
     details: dict[str, Any] = getattr(kind, "__dataclass_fields__", {})
     if issubclass(kind, msgspec.Struct) and _hints(kind):
         details = {each.name: each for each in msgspec.structs.fields(kind)}
     for name in field_names(kind) or ():
-        detail = details.get(name)
+        detail, annotation = details.get(name), _hints(kind).get(name, Any)
         default = getattr(detail, "default", None)
         is_missing = default is dataclasses.MISSING or default is msgspec.NODEFAULT or default is msgspec.UNSET
         field = DeclaredField(
             getattr(detail, "encode_name", name),
-            types_of(_hints(kind).get(name, Any)),
+            annotation,
+            types_of(annotation),
             None if is_missing else default,
             has_factory=callable(getattr(detail, "default_factory", None)),
         )

@@ -9,16 +9,15 @@ from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Generic, Self, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 from uuid import UUID
 
-import msgspec
-
 from ostraka.client.collections.indexes import Indexes, IndexSchema, take
-from ostraka.client.collections.keys import KeyField, encode_key, values_of
+from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.ranges import Ranges, encode_values
+from ostraka.client.collections.reading import RowReader
+from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
-from ostraka.client.kv import AsyncScan
-from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Answer, AsyncTransaction
 from ostraka.client.watch import AsyncWatch, Event, EventKind
@@ -56,7 +55,7 @@ class Selection(TypedDict, total=False):
     start: RowKey
     """Only rows from these values on."""
     end: RowKey
-    """Only rows before these values."""
+    """Only rows before these values. None is not before any value."""
     reverse: bool
     """Begin with the last row."""
 
@@ -78,6 +77,16 @@ class RowChange(Generic[Row]):
     revision: int
 
 
+@dataclass(frozen=True)
+class _Selected:
+    """A scan of the selected rows, or of their entries in `index`."""
+
+    transaction: AsyncTransaction
+    index: IndexSchema | None
+    ranges: Ranges
+    pairs: AsyncIterator[KeyValue]
+
+
 class AsyncCollection(Generic[Row]):
     """Rows of one class, created by `AsyncClient.collection`. Each call is a transaction, except with `within`.
 
@@ -93,33 +102,44 @@ class AsyncCollection(Generic[Row]):
             raise TypeError(f"indexes must be a list: [{indexes!r}]")
         self.name: Final = name
         self._client: Final = client
-        self._type: Final = RowType(row_class)
-        self._key: Final = self._type.key_fields(key)
-        self._indexes: Final = Indexes(name, self._key, [self._schema_of(each) for each in indexes])
+        self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)])
+        declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
+        self._indexes: Final = Indexes(name, self._type, declared)
         self._building: Final = asyncio.Lock()
         self._transaction: AsyncTransaction | None = None
+        self._reader = self._reader_in(None)
 
     def within(self, transaction: AsyncTransaction) -> Self:
         """This collection in a transaction of the same client: `await orders.within(t).put(order)`."""
         if transaction._calls is not self._client._calls:
             raise ValueError("the transaction belongs to another client than the collection: use one client for both")
         bound = copy.copy(self)
-        bound._transaction = transaction
+        bound._transaction, bound._reader = transaction, self._reader_in(transaction)
         return bound
 
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
         pair = await (self._transaction or self._client).get(self._indexes.row_prefix + self._whole_key(key))
-        return None if pair is None else self._type.decode(pair)
+        if pair is None and not self._indexes.is_key_checked:  # With a key of another type, no row would be found.
+            await self._indexes.schema(await self._reader.transaction())
+        return None if pair is None else (await self._reader.row(pair.key, pair.value))[0]
 
     async def put(self, row: Row) -> None:
-        """Add a row, or replace the one with its key. Raises AlreadyExists if another row has its unique values."""
-        key, data = self._encode(row)
-        await self._change(lambda t: self._indexes.write_row(t, key, data))
+        """Add a row, or replace the one with its key, except for stored fields that the class lacks.
+
+        Raises AlreadyExists if another row has its unique values.
+        """
+        key, replacing = self._type.encode(row)
+
+        async def put(t: AsyncTransaction) -> None:
+            await self._indexes.write_row(t, key, replacing(await t._value(self._indexes.row_prefix + key)))
+
+        await self._change(put)
 
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
-        key, data = self._encode(row)
+        key, replacing = self._type.encode(row)
+        data = replacing(None)
 
         async def insert(t: AsyncTransaction) -> None:
             if await t._value(self._indexes.row_prefix + key) is not None:
@@ -133,8 +153,11 @@ class AsyncCollection(Generic[Row]):
         encoded = self._whole_key(key)
 
         async def delete(t: AsyncTransaction) -> Row | None:
-            if (row := await self.within(t).get(key)) is not None:
-                await self._indexes.write_row(t, encoded, None)
+            if (data := await t._value(stored_key := self._indexes.row_prefix + encoded)) is None:
+                await self._indexes.schema(t)  # See `get`.
+                return None
+            row, _ = self._type.decode(stored_key, data, await self._indexes.stored_fields(t))
+            await self._indexes.write_row(t, encoded, None)
             return row
 
         return await self._change(delete)
@@ -144,10 +167,14 @@ class AsyncCollection(Generic[Row]):
         return [row async for row in self.scan(index=tuple(values), prefix=tuple(values.values()))]
 
     async def scan(self, **selection: Unpack[Selection]) -> AsyncIterator[Row]:
-        """The rows of a `Selection` in order, all at one revision. Iterate with `async for`."""
-        t, scan = await self._select(selection, None, READ_ROWS)
-        while pairs := await take(scan, READ_ROWS):
-            for row in await self._rows(t, pairs):
+        """The rows of a `Selection` in order, all at one revision. Iterate with `async for`.
+
+        In a transaction, it visits each row once, in the order that the rows had when it began.
+        """
+        selected = await self._select(selection, None, READ_ROWS)
+        while pairs := await take(selected.pairs, READ_ROWS):
+            selected.transaction._check_open()
+            async for row in self._rows(selected, pairs):
                 yield row
 
     async def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
@@ -158,14 +185,15 @@ class AsyncCollection(Generic[Row]):
             after = bytes.fromhex(cursor) if cursor else None
         except ValueError:
             raise ValueError(f"{cursor!r:.80} is not the cursor of a page") from None
-        t, scan = await self._select(selection, after, min(limit, READ_ROWS) + 1)
-        pairs = await take(scan, limit + 1)
-        return Page(await self._rows(t, pairs[:limit]), pairs[limit - 1].key.hex() if len(pairs) > limit else None)
+        selected = await self._select(selection, after, min(limit, READ_ROWS) + 1)
+        pairs = await take(selected.pairs, limit + 1)
+        rows = [row async for row in self._rows(selected, pairs[:limit])]
+        return Page(rows, pairs[limit - 1].key.hex() if len(pairs) > limit else None)
 
     def watch(self, *, start_revision: int = 0) -> AsyncRowWatch[Row]:
         """The changes of all rows, from `start_revision` on; 0: from now on. It is never part of a transaction."""
         events = self._client.watch(prefix=self._indexes.row_prefix, start_revision=start_revision, prev_kv=True)
-        return AsyncRowWatch(events, self._type)
+        return AsyncRowWatch(events, self._reader_in(None))
 
     async def build_indexes(self) -> None:
         """Complete the declared indexes, in many small transactions. Otherwise the first call that needs them does it.
@@ -179,25 +207,39 @@ class AsyncCollection(Generic[Row]):
 
     async def drop_index(self, index: Names | Unique) -> None:
         """Remove an index, in many small transactions. A program that still declares it builds it again."""
-        name = self._schema_of(index).name
+        fields = tuple(map(KeyField, self._type.stored_names(_names_of(index))))
+        name = IndexSchema(fields, isinstance(index, Unique)).name
         await self._client.transactional(self._indexes.begin_drop)(name)
         while not await self._client.transactional(self._indexes.drop_step)(name):
             pass
 
-    def _schema_of(self, index: Names | Unique) -> IndexSchema:
-        names = index.names if isinstance(index, Unique) else index
-        return IndexSchema(self._type.key_fields(names), isinstance(index, Unique))
+    async def rewrite(
+        self,
+        name: str,
+        function: Callable[[Any], Row | Awaitable[Row]] | None = None,
+        *,
+        old_class: type | None = None,
+        remove: Sequence[str] = (),
+        progress: Callable[[int], object] | None = None,
+    ) -> int:
+        """Replace each row by the function's result, in many small transactions. Returns the number of rows.
 
-    def _encode(self, row: Row) -> tuple[bytes, bytes]:
-        """The encoded key and the JSON of a row."""
-        data = self._type.encode(row)
-        values = values_of(self._key, msgspec.json.decode(data))
-        if None in values:
-            raise ValueError(f"{self._key[values.index(None)].name} is in the key of {self.name}, so it can't be None")
-        return encode_key(self._key, values), data
+        A rewrite changes each row once: another call with the same `name` only continues it. `old_class`: the function
+        gets rows of this class. `remove`: stored fields to remove. `progress` gets the number of finished rows.
+        """
+        if not isinstance(name, str) or not name:
+            raise TypeError('a rewrite needs a name, under which its progress is stored: rewrite("add-tax", function)')
+        if self._transaction is not None:
+            raise ValueError("a rewrite has its own transactions: call it without within()")
+        rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
+        return await rewrite.run(self._client, f"{self.name}/@rewrite/{name}".encode(), progress)
+
+    def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
+        return RowReader(self._client, self._type, self._indexes, t)
 
     def _whole_key(self, key: RowKey) -> bytes:
-        return _encode_values(self._key, key, len(self._key))
+        fields = [self._type.searched[each.name] for each in self._type.key]
+        return b"".join(encode_values(fields, key, len(fields)))
 
     async def _change(self, change: Callable[[AsyncTransaction], Awaitable[Answer]]) -> Answer:
         async def run(t: AsyncTransaction) -> Answer:
@@ -214,27 +256,27 @@ class AsyncCollection(Generic[Row]):
                 await self.build_indexes()
                 raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
 
-    async def _select(self, selection: Selection, after: bytes | None, page: int) -> tuple[AsyncTransaction, AsyncScan]:
-        """A scan of the selected rows or entries, and its transaction."""
+    async def _select(self, selection: Selection, after: bytes | None, page: int) -> _Selected:
         if unknown := selection.keys() - Selection.__optional_keys__:
             raise TypeError(f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}")
         index = self._index_for(selection["index"]) if "index" in selection else None
-        fields = self._key if index is None else index.fields
+        fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
-        prefix = base + _encode_values(fields, selection.get("prefix", ()))
-        start, end = max(prefix, base + _encode_values(fields, selection.get("start", ()))), prefix_end(prefix)
-        if selection.get("end") is not None:
-            end = min(end, base + _encode_values(fields, selection["end"]))
+        ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
         t = await self._reading_transaction(index)
-        return t, t.scan(start, end, after=after, reverse=selection.get("reverse", False), page=page)
+        if index is not None and await self._reader.complete_index(t, index):
+            t = await self._reading_transaction(index)
+        # Otherwise a later page would show the rows again that the caller's loop has moved ahead.
+        view = t if self._transaction is None else t._without_later_writes()
+        return _Selected(t, index, ranges, ranges.scan(view, after, selection.get("reverse", False), page))
 
     def _index_for(self, names: Names) -> IndexSchema | None:
         """The declared index that begins with these fields. None if the key does."""
-        fields = self._type.key_fields(names)
+        wanted = self._type.stored_names(names)
         for index in self._indexes.declared:
-            if index.fields[: len(fields)] == fields:
+            if tuple(field.name for field in index.fields[: len(wanted)]) == wanted:
                 return index
-        if self._key[: len(fields)] != fields:
+        if tuple(field.name for field in self._type.key[: len(wanted)]) != wanted:
             raise ValueError(f"no index of {self.name} begins with {names!r}, in this order: add one to indexes=[…]")
         return None
 
@@ -243,34 +285,48 @@ class AsyncCollection(Generic[Row]):
         if self._transaction is not None:
             async with self._transaction._exclusive:
                 await self._require_ready(self._transaction, () if index is None else (index,))
+            await self._indexes.schema(self._transaction)
             return self._transaction
         while True:
-            t = await self._client.transaction().__aenter__()  # A read-only transaction needs no exit.
+            t = await self._reader.transaction()
+            if not self._indexes.is_key_checked:
+                await self._indexes.schema(t)
             if index is None or await self._indexes.is_ready(t, index):
                 return t
             await self.build_indexes()
 
-    async def _rows(self, t: AsyncTransaction, pairs: Sequence[KeyValue]) -> list[Row]:
-        """Decode rows, or read the rows of an index's entries."""
-        prefix, rows = self._indexes.row_prefix, []
-        if not pairs or pairs[0].key.startswith(prefix):
-            return [self._type.decode(pair) for pair in pairs]
+    async def _rows(self, selected: _Selected, pairs: Sequence[KeyValue]) -> AsyncIterator[Row]:
+        """The rows of scanned pairs, each with the transaction's changes until it is yielded."""
+        t, index, prefix = selected.transaction, selected.index, self._indexes.row_prefix
         for first in range(0, len(pairs), READ_ROWS):
-            for pair in await asyncio.gather(
-                *(t.get(prefix + each.value) for each in pairs[first : first + READ_ROWS])
-            ):
-                if pair is None:
+            some = pairs[first : first + READ_ROWS]
+            keys = [pair.key if index is None else prefix + pair.value for pair in some]
+            for key, pair in zip(keys, some if index is None else await asyncio.gather(*map(t.get, keys)), strict=True):
+                data = None if pair is None else pair.value
+                if is_written := key in t._writes:
+                    data = await t._value(key)
+                elif data is None:
                     raise Refused(f"a row of {self.name} was deleted without its index: rebuild it with drop_index()")
-                rows.append(self._type.decode(pair))
-        return rows
+                if data is not None:
+                    row, completed = await self._reader.row(key, data, t)
+                    if (completed == data and not is_written) or await self._is_selected(selected, key, completed):
+                        yield row
+
+    async def _is_selected(self, selected: _Selected, key: bytes, row: bytes) -> bool:
+        """True if a row that has changed during a scan still belongs to it."""
+        if selected.index is None:
+            return True
+        index = await self._indexes.stored(selected.transaction, selected.index)
+        return self._indexes.entry(index, key.removeprefix(self._indexes.row_prefix), row) in selected.ranges
 
 
 class AsyncRowWatch(Generic[Row]):
     """The changes of a collection's rows: use it with `async with` and `async for`, like an `AsyncWatch`."""
 
-    def __init__(self, events: AsyncWatch[Event], row_type: RowType[Row]) -> None:
+    def __init__(self, events: AsyncWatch[Event], reader: RowReader[Row]) -> None:
         self._events: Final = events
-        self._type: Final = row_type
+        self._reader: Final = reader
+        self._pending: Event | None = None  # It stays if a call fails or is cancelled while its row is completed.
 
     async def __aenter__(self) -> Self:
         await self._events.__aenter__()
@@ -283,13 +339,18 @@ class AsyncRowWatch(Generic[Row]):
         return self
 
     async def __anext__(self) -> RowChange[Row]:
-        event = await anext(self._events)
-        row = self._type.decode(event.kv) if event.kind == EventKind.PUT else None
-        return RowChange(row, None if event.previous is None else self._type.decode(event.previous), event.revision)
+        self._pending = event = self._pending or await anext(self._events)
+        pairs = (event.kv if event.kind == EventKind.PUT else None, event.previous)
+        try:
+            row, previous = [
+                None if each is None else (await self._reader.row(each.key, each.value))[0] for each in pairs
+            ]
+        except ValueError:  # The row will never fit, so the next call continues after it.
+            self._pending = None
+            raise
+        self._pending = None
+        return RowChange(row, previous, event.revision)
 
 
-def _encode_values(fields: Sequence[KeyField], key: RowKey, fewest: int = 0) -> bytes:
-    values = key if isinstance(key, tuple) else (key,)
-    if not fewest <= len(values) <= len(fields):
-        raise ValueError(f"{key!r:.80} does not fit the fields ({', '.join(field.name for field in fields)})")
-    return encode_key(fields, msgspec.to_builtins(values))
+def _names_of(index: Names | Unique) -> Names:
+    return index.names if isinstance(index, Unique) else index

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Self, Unpack
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack
 
 from ostraka.client.collections.asynchronous import (
     AsyncCollection,
@@ -15,7 +17,7 @@ from ostraka.client.collections.asynchronous import (
     Selection,
 )
 from ostraka.client.collections.row_types import Row
-from ostraka.client.threads import BlockingContext, BlockingWrapper, blocking
+from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare, blocking
 
 if TYPE_CHECKING:
     from ostraka.client.blocking import Transaction
@@ -29,6 +31,46 @@ class RowWatch(BlockingContext[AsyncRowWatch[Row]]):
 
     def __next__(self) -> RowChange[Row]:
         return self._thread.wait(self._wrapped.__anext__())
+
+
+class _CallingThread:
+    """Lets a coroutine in the client's thread call functions in the thread that waits for it."""
+
+    def __init__(self, thread: ThreadShare) -> None:
+        self._thread: Final = thread
+        self._calls: Final[asyncio.Queue[Callable[[], Any] | None]] = asyncio.Queue()  # None: the coroutine has ended.
+        self._outcomes: Final[asyncio.Queue[tuple[Any, Exception | None]]] = asyncio.Queue()
+
+    def wrap(self, function: Callable[[Any], Any] | None) -> Callable[[Any], Any] | None:
+        return None if function is None else partial(self._call, function)
+
+    async def _call(self, function: Callable[[Any], Any], argument: Any) -> Any:
+        self._calls.put_nowait(partial(function, argument))
+        result, error = await self._outcomes.get()
+        if error is not None:
+            raise error
+        return result
+
+    def serve(self, coroutine: Coroutine[Any, Any, int]) -> int:
+        """Run a coroutine, and execute its calls until it ends. An interrupt cancels it."""
+
+        async def start() -> asyncio.Task[int]:
+            task = asyncio.create_task(coroutine)
+            task.add_done_callback(lambda _: self._calls.put_nowait(None))
+            return task
+
+        task = self._thread.wait(start())
+        in_loop = task.get_loop().call_soon_threadsafe
+        try:
+            while call := self._thread.wait(self._calls.get()):
+                try:
+                    in_loop(self._outcomes.put_nowait, (call(), None))
+                except Exception as error:  # noqa: BLE001 - the coroutine raises it.
+                    in_loop(self._outcomes.put_nowait, (None, error))
+        except BaseException:
+            in_loop(task.cancel)
+            raise
+        return task.result()
 
 
 class Collection(BlockingWrapper[AsyncCollection[Row]]):
@@ -84,6 +126,22 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
             return await self._wrapped.watch(start_revision=start_revision).__aenter__()
 
         return RowWatch(self._thread.wait(begin()), self._thread)
+
+    def rewrite(
+        self,
+        name: str,
+        function: Callable[[Any], Row] | None = None,
+        *,
+        old_class: type | None = None,
+        remove: Sequence[str] = (),
+        progress: Callable[[int], object] | None = None,
+    ) -> int:
+        """See `AsyncCollection.rewrite`. Both functions run in this thread, so they may block and use the client."""
+        caller = _CallingThread(self._thread)
+        function_there, progress_there = caller.wrap(function), caller.wrap(progress)
+        return caller.serve(
+            self._wrapped.rewrite(name, function_there, old_class=old_class, remove=remove, progress=progress_there)
+        )
 
     build_indexes = blocking(AsyncCollection.build_indexes)
     drop_index = blocking(AsyncCollection.drop_index)

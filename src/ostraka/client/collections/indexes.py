@@ -10,20 +10,21 @@ Evidence: tests/client/test_collections.py, tests/simulation/transaction_program
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.client.collections.keys import KeyField, encode_key, values_of
-from ostraka.client.kv import AsyncScan
+from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
+from ostraka.client.collections.row_types import RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.errors import AlreadyExists, Refused
 
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
+STEP_BYTES: Final = 256 << 10  # Such a transaction takes no further rows after this size.
 
 
 class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -48,9 +49,11 @@ class Schema(msgspec.Struct, forbid_unknown_fields=True):
 class Indexes:
     """The indexes of one collection. `declared`: those that this program uses."""
 
-    def __init__(self, name: str, key: tuple[KeyField, ...], declared: Sequence[IndexSchema]) -> None:
+    def __init__(self, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
         self._name: Final = name
-        self._key: Final = key
+        self._type: Final = row_type
+        self._key: Final = row_type.key
+        self.is_key_checked = False  # True once a stored schema has had the same key.
         self._schema_key: Final = f"{name}/@schema".encode()
         self.declared: Final = declared
         self.row_prefix: Final = f"{name}/@row/".encode()
@@ -59,13 +62,18 @@ class Indexes:
         """The common prefix of an index's entries."""
         return f"{self._name}/@index/{index.name}/".encode()
 
+    def marks_of(self, index: IndexSchema) -> bytes:
+        """The common prefix of the marks for rows that were written without a field of this index: see `reading`."""
+        return f"{self._name}/@incomplete/{index.name}/".encode()
+
     def _progress_key(self, index: IndexSchema) -> bytes:
         """The key with the last row that a build has reached. In the schema, each step would abort all writers."""
         return f"{self._name}/@progress/{index.name}".encode()
 
     # ---- The schema --------------------------------------------------------------------------------------------------
 
-    async def _schema(self, t: AsyncTransaction) -> Schema:
+    async def schema(self, t: AsyncTransaction) -> Schema:
+        """The stored schema. Raises Refused if it has another key."""
         data = await t._value(self._schema_key)
         try:
             schema = Schema(self._key) if data is None else msgspec.json.decode(data, type=Schema)
@@ -76,11 +84,21 @@ class Indexes:
                 f"the collection {self._name} has the key {_signature(schema.key)}, not {_signature(self._key)}: "
                 "to change it, copy the rows to a collection with another name"
             )
+        self.is_key_checked = data is not None
         return schema
+
+    async def stored(self, t: AsyncTransaction, declared: IndexSchema) -> IndexSchema:
+        """An index as the schema has it, or else as it is declared."""
+        return (await self.schema(t)).indexes.get(declared.name, declared)
+
+    async def stored_fields(self, t: AsyncTransaction) -> list[KeyField]:
+        """The fields of all indexes that are in use, with the defaults that they had when they were added."""
+        indexes = (await self.schema(t)).indexes.values()
+        return [field for index in indexes if index.state != "dropping" for field in index.fields]
 
     async def _store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
         """Replace an index in the schema. None removes it."""
-        schema = await self._schema(t)
+        schema = await self.schema(t)
         if index is None:
             del schema.indexes[name]
         else:
@@ -89,7 +107,7 @@ class Indexes:
 
     async def is_ready(self, t: AsyncTransaction, index: IndexSchema) -> bool:
         """True if a declared index is complete."""
-        stored = (await self._schema(t)).indexes.get(index.name, index)
+        stored = await self.stored(t, index)
         if stored.state != "dropping" and _signature(stored.fields) != _signature(index.fields):
             raise Refused(
                 f"{self._name} has an index of {_signature(stored.fields)}, not of {_signature(index.fields)}: "
@@ -101,7 +119,7 @@ class Indexes:
 
     async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
         """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes."""
-        schema = await self._schema(t)
+        schema = await self.schema(t)
         writes = {self.row_prefix + key: row}
         if await t._value(self._schema_key) is None:
             writes[self._schema_key] = msgspec.json.encode(schema)
@@ -111,14 +129,28 @@ class Indexes:
         for name, value in writes.items():
             t._set(name, value)
 
+    async def complete_row(self, t: AsyncTransaction, key: bytes) -> bytes | None:
+        """Store the computed defaults that a row lacks. Returns its JSON; None if it is missing or does not fit."""
+        if (data := await t._value(key)) is None:
+            return None
+        try:
+            _, completed = self._type.decode(key, data, await self.stored_fields(t))
+        except ValueError:
+            return None
+        if completed != data:
+            await self.write_row(t, key.removeprefix(self.row_prefix), completed)
+        return completed
+
     async def _changed_entries(
         self, t: AsyncTransaction, index: IndexSchema, key: bytes, row: bytes | None
     ) -> dict[bytes, bytes | None]:
-        old, new = None, None if row is None else self._entry(index, key, row)
+        old, new = None, None if row is None else self.entry(index, key, row)
         if (before := await t._value(self.row_prefix + key)) is not None:
             with suppress(ValueError):  # Such a row stops a build, so it must be possible to replace it.
-                old = self._entry(index, key, before)
+                old = self.entry(index, key, before)
         writes: dict[bytes, bytes | None] = {}
+        if (is_incomplete := lacks_field(row, index.fields)) or lacks_field(before, index.fields):
+            writes[self.marks_of(index) + key] = key if is_incomplete else None
         if old == new:
             return writes
         # In an incomplete unique index, the entry may belong to another row with the same values.
@@ -129,7 +161,7 @@ class Indexes:
             writes[new] = key
         return writes
 
-    def _entry(self, index: IndexSchema, key: bytes, row: bytes) -> bytes:
+    def entry(self, index: IndexSchema, key: bytes, row: bytes) -> bytes:
         """The key of a row's entry. Its value is the row's key. Raises ValueError if the row can't have one."""
         try:
             values = values_of(index.fields, msgspec.json.decode(row, type=dict))
@@ -151,11 +183,11 @@ class Indexes:
             return True
         if not await self.drop_step(t, declared.name):
             return False
-        index = (await self._schema(t)).indexes.get(declared.name)
+        index = (await self.schema(t)).indexes.get(declared.name)
         if index is None:
             await self._store(t, declared.name, index := declared)
         progress = self._progress_key(index)
-        rows = await take(t.scan(prefix=self.row_prefix, after=await t._value(progress), page=STEP_ROWS), STEP_ROWS)
+        rows, is_complete = await next_step(t, self.row_prefix, await t._value(progress))
         try:
             await self._add_entries(t, index, rows)
         except (AlreadyExists, ValueError) as error:
@@ -163,7 +195,6 @@ class Indexes:
                 f"the index {index.name} can't be built: {error}; correct this through a collection that does not "
                 "declare the index, or remove the index with drop_index()"
             ) from None
-        is_complete = len(rows) < STEP_ROWS
         t._set(progress, None if is_complete else rows[-1].key)
         if is_complete:
             await self._store(t, index.name, replace(index, state="ready"))
@@ -171,7 +202,10 @@ class Indexes:
 
     async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> None:
         keys = [row.key.removeprefix(self.row_prefix) for row in rows]
-        entries = [self._entry(index, key, row.value) for key, row in zip(keys, rows, strict=True)]
+        entries = []
+        for key, row in zip(keys, rows, strict=True):
+            completed = await self.complete_row(t, row.key) if lacks_field(row.value, index.fields) else None
+            entries.append(self.entry(index, key, completed or row.value))
         if index.unique:
             await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
         for entry, key in zip(entries, keys, strict=True):
@@ -180,28 +214,46 @@ class Indexes:
 
     async def begin_drop(self, t: AsyncTransaction, name: str) -> None:
         """End the use and the updates of an index, if it exists."""
-        if (index := (await self._schema(t)).indexes.get(name)) is not None:
+        if (index := (await self.schema(t)).indexes.get(name)) is not None:
             await self._store(t, name, replace(index, state="dropping"))
             t._set(self._progress_key(index), None)
 
     async def drop_step(self, t: AsyncTransaction, name: str) -> bool:
         """Remove some entries of an index that is dropping. Returns True if nothing is left to remove."""
-        index = (await self._schema(t)).indexes.get(name)
+        index = (await self.schema(t)).indexes.get(name)
         if index is None or index.state != "dropping":
             return True
         progress = self._progress_key(index)
-        scan = t.scan(prefix=self.prefix_of(index), after=await t._value(progress), page=STEP_ROWS, keys_only=True)
-        entries = await take(scan, STEP_ROWS)
-        for entry in entries:
-            t._set(entry.key, None)
-        is_empty = len(entries) < STEP_ROWS
-        t._set(progress, None if is_empty else entries[-1].key)
-        if is_empty:
-            await self._store(t, name, None)
-        return is_empty
+        after = await t._value(progress)
+        for prefix in (self.marks_of(index), self.prefix_of(index)):  # In the order of their keys.
+            pairs, is_last = await next_step(t, prefix, after)
+            for pair in pairs:
+                t._set(pair.key, None)
+            if not is_last:
+                t._set(progress, pairs[-1].key)
+                return False
+        t._set(progress, None)
+        await self._store(t, name, None)
+        return True
 
 
-async def take(scan: AsyncScan, count: int) -> list[KeyValue]:
+async def next_step(
+    t: AsyncTransaction, prefix: bytes, after: bytes | None, count: int = 0
+) -> tuple[list[KeyValue], bool]:
+    """The pairs for one step of a long change, and True if it is the last step. `count`: by default `STEP_ROWS`."""
+    count, size = count or STEP_ROWS, 0
+    pairs: list[KeyValue] = []
+    async for pair in t.scan(prefix=prefix, after=after, page=count):
+        if pair.key not in t._writes:
+            t._values[pair.key] = pair.value  # It need not be read again.
+        pairs.append(pair)
+        size += len(pair.value)
+        if len(pairs) == count or size >= STEP_BYTES:
+            return pairs, False
+    return pairs, True
+
+
+async def take(scan: AsyncIterator[KeyValue], count: int) -> list[KeyValue]:
     """The next pairs of a scan. They are fewer than `count` only at its end."""
     pairs: list[KeyValue] = []
     while len(pairs) < count and (pair := await anext(scan, None)) is not None:

@@ -18,10 +18,12 @@ import msgspec
 
 MAX_KEY_BYTES: Final = 2048  # Maximum size of a row's encoded key, and of its encoded values for one index.
 EXPONENT_BIAS: Final = 500
+NULL: Final = b"a#"  # The encoding of None, which sorts first.
 
 Kind = Literal["json", "number", "time"]
 """The meaning of a field's strings: JSON has no type for times and exact decimals."""
 
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _ESCAPED: Final = re.compile(r"[\x00-%]")
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 
@@ -37,6 +39,14 @@ class KeyField(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
 def values_of(fields: Sequence[KeyField], document: Mapping[str, Any]) -> list[Any]:
     """The values of these fields in a row's JSON."""
     return [document.get(field.name, field.default) for field in fields]
+
+
+def lacks_field(row: bytes | None, fields: Sequence[KeyField]) -> bool:
+    """True if this is a JSON object without one of these fields."""
+    try:
+        return row is not None and not _decode_object(row).keys() >= {field.name for field in fields}
+    except (ValueError, msgspec.DecodeError):
+        return False
 
 
 def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:

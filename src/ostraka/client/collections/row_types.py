@@ -2,95 +2,138 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from datetime import datetime
-from decimal import Decimal
-from typing import Any, Final, Generic, TypeVar, get_args, get_origin, get_type_hints
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 import msgspec.inspect
 
 from ostraka.client import typed_json
-from ostraka.client.collections.keys import KeyField, Kind
-from ostraka.client.results import KeyValue
+from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
+from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.typed_json import Codec
+from ostraka.client.typed_json.nodes import node_of
+from ostraka.model.declarations import fields_of, is_model
 
 Row = TypeVar("Row")
 
 Names = str | tuple[str, ...]
 """The name of a field, or those of several fields."""
 
-_PYDANTIC_TIMES: Final = ("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime")
-
 
 class RowType(Generic[Row]):
     """The conversions for one class of rows. Raises TypeError if the class is not supported."""
 
-    def __init__(self, row_class: type[Row]) -> None:
-        self._class: Final[Any] = row_class
-        self._fields: Final = dict(self._declared_fields())
-
-    def _declared_fields(self) -> Iterator[tuple[str, tuple[str, Any, Any]]]:
-        """The name of each field, with its name in JSON, its annotation, and its default or None."""
-        if typed_json.is_model(self._class):
-            for name, info in self._class.model_fields.items():
-                yield (
-                    name,
-                    (name, info.annotation, None if info.is_required() or info.default_factory else info.default),
+    def __init__(self, row_class: type[Row], key: Names, indexes: Sequence[Names]) -> None:
+        if not is_model(row_class):
+            shape = msgspec.inspect.type_info(row_class)
+            is_supported = isinstance(shape, msgspec.inspect.StructType | msgspec.inspect.DataclassType)
+            if not is_supported or getattr(shape, "array_like", False):
+                raise TypeError(
+                    f"rows are dataclasses, pydantic models, or msgspec Structs without array_like, not {row_class!r}"
                 )
-            return
-        shape = msgspec.inspect.type_info(self._class)
-        is_supported = isinstance(shape, msgspec.inspect.StructType | msgspec.inspect.DataclassType)
-        if not is_supported or getattr(shape, "array_like", False):
-            raise TypeError(
-                f"rows are dataclasses, pydantic models, or msgspec Structs without array_like, not {self._class!r}"
-            )
-        hints = get_type_hints(self._class)
-        for field in getattr(shape, "fields", ()):
-            default = None if field.default in (msgspec.NODEFAULT, msgspec.UNSET) else field.default
-            yield field.name, (field.encode_name, hints[field.name], default)
+        self.row_class: Final = row_class
+        self._fields: Final = fields_of(row_class) or {}
+        searched = {name: SearchField(row_class, name) for each in (key, *indexes) for name in as_tuple(each)}
+        self.searched: Final = {each.stored.name: each for each in searched.values()}  # By their names in JSON.
+        self.key: Final = self.key_fields(key)
+        self._strict: Final = Codec(row_class)
+        self._codec: Final = Codec(row_class, verbatim=searched.keys())
+
+    def stored_names(self, names: Names) -> tuple[str, ...]:
+        """The names of fields in JSON. The class need not have them any longer."""
+        return tuple(self._fields[name].stored_name if name in self._fields else name for name in as_tuple(names))
 
     def key_fields(self, names: Names) -> tuple[KeyField, ...]:
-        """Describe the named fields for a key or an index. Raises ValueError."""
-        fields = []
-        for name in (names,) if isinstance(names, str) else names or ("",):
-            if name not in self._fields:
-                raise ValueError(f"{self._class.__name__} has no field {name!r}, only {', '.join(self._fields)}")
-            json_name, annotation, default = self._fields[name]
-            if (get_origin(annotation) or annotation) in (tuple, list, set, frozenset, dict):
-                raise ValueError(f'{name} has several values: give each its own field, and name them as ("a", "b")')
-            fields.append(KeyField(json_name, _kind_of(annotation), msgspec.to_builtins(default)))
-        return tuple(fields)
+        """Describe the fields of the key, or of a declared index."""
+        return tuple(self.searched[name].stored for name in self.stored_names(names))
 
-    def encode(self, row: Row) -> bytes:
-        """The JSON of a row. Raises TypeError or ValueError if it could not be read again."""
-        if not isinstance(row, self._class):
-            raise TypeError(f"the rows of this collection are {self._class.__name__}, not {type(row).__name__}")
-        data = typed_json.encode(row)
-        restored = self._decode(data, "the new row")  # Dataclasses and Structs don't check their fields.
-        typed_json.require_kept(row, restored)
+    def encode(self, row: Row, reader: Codec | None = None) -> tuple[bytes, Callable[[bytes | None], bytes]]:
+        """The encoded key of a row, and a function from the stored JSON of that key to its new JSON.
+
+        Both raise TypeError or ValueError if the row would not return as it is. `reader`: see `Codec.encode`.
+        """
+        if not isinstance(row, self.row_class):
+            raise TypeError(f"the rows of this collection are {self.row_class.__name__}, not {type(row).__name__}")
+        data = None
+        with suppress(ValueError):  # Then the stored row decides: it shows which fields the program has changed.
+            data = self._strict.encode(row)
+        with self._naming("the new row"):
+            key = self._key_of(node_of(row).json if data is None else msgspec.json.decode(data))
+
+        def replacing(stored: bytes | None) -> bytes:
+            with self._naming("the new row"):
+                if data is not None:
+                    return data if stored is None else self._codec.with_unknown_fields(data, stored, reader)
+                merged = self._codec.encode(row, stored, reader)
+                if self._key_of(msgspec.json.decode(merged)) != key:
+                    raise ValueError("a validator changes its key: delete the row, and insert a new one")
+                return merged
+
+        return key, replacing
+
+    def _key_of(self, document: dict[str, Any]) -> bytes:
+        values = values_of(self.key, document)
+        if None in values:
+            raise ValueError(f"{self.key[values.index(None)].name} is in the key, so it can't be None")
+        return encode_key(self.key, values)
+
+    def decode_current(self, data: bytes) -> Row | None:
+        """The row, if the JSON is just what this class would write. Otherwise it needs `decode`."""
+        with suppress(ValueError):
+            row: Row = self._codec.decode(data)
+            omits_defaults = isinstance(row, msgspec.Struct) and row.__struct_config__.omit_defaults
+            if typed_json.encode(row) == data and not omits_defaults:
+                return row
+        return None
+
+    def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField]) -> tuple[Row, bytes]:
+        """The row, and the JSON that must be stored so that later reads and the indexes agree with it.
+
+        `indexed`: the fields of the stored indexes. Raises ValueError if the row does not fit the class.
+        """
+        with self._naming(key):
+            document = msgspec.json.decode(data, type=dict)
+            missing = [field for field in indexed if field.name in self.searched and field.name not in document]
+            seen = self.with_defaults(data, indexed)
+            row = self._codec.decode(seen)
+            own = node_of(row).json
+            for name, field in self.searched.items():
+                if name in document and not _is_same(field.stored, document[name], own.get(name)):
+                    raise ValueError(f"the class stores {name} in another form: convert the rows with rewrite()")
+            computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
+            completed = self._codec.completed(seen, computed)
+            return (row, data) if completed == seen and not computed else (self._codec.decode(completed), completed)
+
+    def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
+        """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""
+        for field in indexed:
+            if field.name in self.searched and field.default != self.searched[field.name].stored.default:
+                with suppress(ValueError, msgspec.DecodeError):  # The former default no longer fits the field.
+                    changed = msgspec.json.encode({field.name: field.default} | msgspec.json.decode(data, type=dict))
+                    self._codec.decode(changed)
+                    data = changed
         return data
 
-    def decode(self, pair: KeyValue) -> Row:
-        """The row in a stored pair. Raises ValueError if it does not fit the class."""
-        return self._decode(pair.value, pair.key)
+    def lacks_searched_field(self, data: bytes) -> bool:
+        """True if a row's JSON lacks a field of a declared index. Only then `decode` needs the stored indexes."""
+        return lacks_field(data, [each.stored for each in self.searched.values()])
 
-    def _decode(self, data: bytes, name: object) -> Row:
+    @contextmanager
+    def _naming(self, name: object) -> Iterator[None]:
         try:
-            row: Row = typed_json.decode(data, self._class)
-        except (ValueError, msgspec.DecodeError) as error:
-            raise ValueError(f"{name} is no valid {self._class.__name__}: {error}") from None
-        return row
+            yield
+        except (ValueError, RecursionError, msgspec.DecodeError) as error:
+            raise ValueError(f"{name} is no valid {self.row_class.__name__}: {error}") from None
 
 
-def _kind_of(annotation: Any) -> Kind:
-    """The kind of a field, which may be optional, annotated, a NewType or an alias."""
-    if inner := getattr(annotation, "__supertype__", None) or getattr(annotation, "__value__", None):
-        return _kind_of(inner)
-    if hasattr(annotation, "__metadata__"):
-        return _kind_of(annotation.__origin__)
-    if annotation is datetime or getattr(annotation, "__name__", "") in _PYDANTIC_TIMES:
-        return "time"
-    if annotation in (int, float, Decimal):
-        return "number"
-    kinds = {_kind_of(each) for each in get_args(annotation) if each is not type(None)}
-    return kinds.pop() if len(kinds) == 1 else "json"
+def as_tuple(names: Names) -> tuple[str, ...]:
+    return (names,) if isinstance(names, str) else tuple(names) or ("",)
+
+
+def _is_same(field: KeyField, one: Any, other: Any) -> bool:
+    """True if two JSON values have the same place in a key or index."""
+    with suppress(ValueError):
+        return bool(one == other) or encode_key([field], [one]) == encode_key([field], [other])
+    return False

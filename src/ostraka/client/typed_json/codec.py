@@ -33,16 +33,17 @@ class Codec:
 
     # ---- Writing -----------------------------------------------------------------------------------------------------
 
-    def encode(self, value: Any, replacing: bytes | None = None) -> bytes:
+    def encode(self, value: Any, replacing: bytes | None = None, reader: Codec | None = None) -> bytes:
         """The JSON of a value, with the unknown fields of the JSON that it replaces.
 
+        `reader`: the codec that has read that JSON, if it is another one. Then the fields of its class are not kept.
         Raises TypeError or ValueError if `decode` would not return the same value.
         """
         try:
             data = self._encode(value, replacing)
         except RecursionError:
             raise ValueError("it is nested too deeply, or contains itself") from None
-        return data if replacing is None else self.with_unknown_fields(data, replacing)
+        return data if replacing is None else self.with_unknown_fields(data, replacing, reader)
 
     def _encode(self, value: Any, replacing: bytes | None) -> bytes:
         data = msgspec.json.encode(node_of(value).json)
@@ -83,10 +84,7 @@ class Codec:
         return data
 
     def with_unknown_fields(self, data: bytes, stored: bytes, reader: Codec | None = None) -> bytes:
-        """A result of `encode`, with the fields of `stored` that the class lacks. Raises ValueError.
-
-        `reader`: the codec that has read `stored`, if it is another one. Then the fields of its class are not kept.
-        """
+        """A result of `encode`, with the fields of `stored` that the class lacks. Raises ValueError."""
         try:
             json, old_json = msgspec.json.decode(data), msgspec.json.decode(stored)
         except (ValueError, msgspec.DecodeError):
@@ -175,10 +173,11 @@ class Codec:
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from None
 
-    def completed(self, data: bytes) -> bytes:
+    def completed(self, data: bytes, also: Collection[str] = ()) -> bytes:
         """This JSON with the missing fields whose defaults vary, such as `default_factory=uuid4`. Raises ValueError.
 
         The caller must store the result if it differs, or else the next read gives other values.
+        `also`: the stored names of further fields to add.
         """
         stored = Node(self.decode(data), msgspec.json.decode(data))
         missing = [
@@ -193,7 +192,8 @@ class Codec:
         paths = [each.path for each in differences(stored.value, self.decode(data), self._types)]
         varying = {path[:length] for path in paths for length in range(len(path) + 1)}
         for record, field, path in missing:
-            if (part := own.at(path)) is not None and (path in varying or _may_vary(field, part)):
+            is_needed = path in varying or (record is stored and field.stored_name in also)
+            if (part := own.at(path)) is not None and (is_needed or _may_vary(field, part)):
                 record.json[field.stored_name], is_changed = part.json, True
         return self._corrected(stored.value, stored.json) if is_changed else data
 

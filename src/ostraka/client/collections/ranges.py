@@ -1,0 +1,57 @@
+"""The ranges of keys that a selection of rows covers."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Any, Final
+
+from ostraka.client.collections.keys import NULL
+from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.operations import prefix_end
+from ostraka.client.results import KeyValue
+from ostraka.client.transactions import AsyncTransaction
+
+
+class Ranges:
+    """The selected keys among the rows, or among the entries of an index. All of those begin with `base`."""
+
+    def __init__(self, base: bytes, fields: Sequence[SearchField], prefix: Any, start: Any, end: Any) -> None:
+        """Raises ValueError. `start` and `end` may be None."""
+        fixed = encode_values(fields, prefix)
+        starts, ends = (
+            encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
+        )
+        common = base + b"".join(fixed)
+        low = first = max(common, base + b"".join(starts))
+        high = prefix_end(common) if end is None else min(prefix_end(common), base + b"".join(ends))
+        ranges = []
+        # None sorts first, but is not "before" a value. As in SQL, rows are left out where it would decide that.
+        for count in range(len(ends)):
+            nulls = base + b"".join(ends[:count]) + NULL
+            if fields[count].is_optional and ends[count] != NULL and not first.startswith(nulls):
+                if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
+                    ranges.append((low, min(nulls, high)))
+                low = max(low, prefix_end(nulls))
+        self._ranges: Final = [(one, other) for one, other in (*ranges, (low, high)) if one < other]
+
+    def __contains__(self, key: bytes) -> bool:
+        return any(start <= key < end for start, end in self._ranges)
+
+    async def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> AsyncIterator[KeyValue]:
+        """The pairs in these ranges."""
+        for start, end in reversed(self._ranges) if reverse else self._ranges:
+            async for pair in t.scan(start, end, after=after, reverse=reverse, page=page):
+                yield pair
+
+
+def encode_values(
+    fields: Sequence[SearchField], key: Any, fewest: int = 0, bounds_from: int | None = None
+) -> list[bytes]:
+    """Encode the search values of the first fields. From the position `bounds_from` on, their order matters."""
+    values = key if isinstance(key, tuple) else (key,)
+    if not fewest <= len(values) <= len(fields):
+        raise ValueError(f"{key!r:.80} does not fit the fields ({', '.join(field.stored.name for field in fields)})")
+    return [
+        fields[position].encode(value, is_bound=bounds_from is not None and position >= bounds_from)
+        for position, value in enumerate(values)
+    ]

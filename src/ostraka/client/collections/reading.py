@@ -1,0 +1,107 @@
+"""Reads of rows that another version of their class has written.
+
+A row is incomplete if it lacks a field whose value the class computes, such as with `default_factory=uuid4`. Its first
+reader stores that value, so that all later readers and the indexes have the same one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Generic
+
+import msgspec
+
+from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
+from ostraka.client.collections.keys import NULL, KeyField
+from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.transactions import AsyncTransaction
+from ostraka.errors import PermissionDenied
+
+if TYPE_CHECKING:
+    from ostraka.client.asynchronous import AsyncClient
+
+
+class RowReader(Generic[Row]):
+    """Decodes and completes rows. `own`: the program's transaction. Without one, each completion has its own."""
+
+    def __init__(
+        self, client: AsyncClient, row_type: RowType[Row], indexes: Indexes, own: AsyncTransaction | None
+    ) -> None:
+        self._client: Final = client
+        self._type: Final = row_type
+        self._indexes: Final = indexes
+        self._own: Final = own
+
+    async def transaction(self) -> AsyncTransaction:
+        """The program's transaction, or a new one for reads, which needs no exit."""
+        return self._own or await self._client.transaction().__aenter__()
+
+    async def row(self, key: bytes, data: bytes, t: AsyncTransaction | None = None) -> tuple[Row, bytes]:
+        """A stored row, and its complete JSON. `t`: a transaction to read the schema. Raises ValueError."""
+        if (row := self._type.decode_current(data)) is not None:
+            return row, data
+        indexed: Sequence[KeyField] = ()
+        if self._type.lacks_searched_field(data):
+            indexed = await self._indexes.stored_fields(t or await self.transaction())
+        row, completed = self._type.decode(key, data, indexed)
+        if completed == data:
+            return row, data
+        if (stored := await self._complete(key)) is not None:
+            completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
+        return self._type.decode(key, completed, indexed)
+
+    async def _complete(self, key: bytes) -> bytes | None:
+        if self._own is not None:
+            async with self._own._exclusive:
+                return await self._indexes.complete_row(self._own, key)
+        try:
+            return await self._client.transactional(self._indexes.complete_row)(key)
+        except PermissionDenied:
+            raise PermissionDenied(
+                f"the row {key!r} lacks a field with a computed default, which this user may not store: "
+                "call rewrite() as a user who may write"
+            ) from None
+
+    async def complete_index(self, t: AsyncTransaction, index: IndexSchema) -> bool:
+        """Complete the rows that an index has under a wrong default. Returns True if it has found any."""
+        stored = await self._indexes.stored(t, index)
+        fields = [self._type.searched[each.name] for each in index.fields]
+        prefixes = []
+        if stored.fields != index.fields or any(each.may_be_computed for each in fields):
+            prefixes.append(self._indexes.marks_of(index))
+        if stored.fields[0].default is None and fields[0].has_default and not fields[0].is_optional:
+            prefixes.append(self._indexes.prefix_of(index) + NULL)  # Older clients write no marks.
+        has_found = False
+        for prefix in prefixes:
+            after, is_last = None, False
+            while not is_last:
+                pairs, is_last = await next_step(t, prefix, after)
+                await asyncio.gather(*(self._complete_marked(index, pair.value) for pair in pairs))
+                if pairs:
+                    after, has_found = pairs[-1].key, True
+        return has_found
+
+    async def _complete_marked(self, index: IndexSchema, key: bytes) -> None:
+        async def complete(t: AsyncTransaction) -> None:
+            await self._indexes.complete_row(t, self._indexes.row_prefix + key)
+            t._set(self._indexes.marks_of(index) + key, None)
+
+        if self._own is None:
+            with suppress(PermissionDenied):  # The default may be right for this row, and then nothing must be stored.
+                return await self._client.transactional(complete)()
+        await self._complete(self._indexes.row_prefix + key)
+
+
+def _as_stored(read: Any, completed: Any, stored: Any) -> Any:
+    """The JSON that was read, with the stored values of its missing fields. The stored row may be a later version."""
+    match read, completed, stored:
+        case dict(), dict(), dict():
+            return {
+                key: _as_stored(read[key], each, stored.get(key)) if key in read else stored.get(key, each)
+                for key, each in completed.items()
+            }
+        case list(), list(), list():
+            return [*map(_as_stored, read, completed, stored), *completed[len(stored) :]]
+    return completed

@@ -1,0 +1,117 @@
+"""The online rewrite of all rows. Each transaction stores some rows with the progress, so it changes each row once."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic
+
+import msgspec
+
+from ostraka.client.collections.indexes import Indexes, next_step
+from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.results import KeyValue
+from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.typed_json import Codec
+from ostraka.client.typed_json.corrections import SUFFIX
+from ostraka.errors import Refused, TooLarge
+from ostraka.model.declarations import fields_of
+
+if TYPE_CHECKING:
+    from ostraka.client.asynchronous import AsyncClient
+
+MAX_STEP_ROWS: Final = 100  # Rows that one transaction rewrites.
+
+
+class RewriteProgress(msgspec.Struct, frozen=True):
+    """The stored progress of a rewrite."""
+
+    rows: int = 0
+    after: str = ""  # The encoded key of the last row.
+    done: bool = False
+
+
+class Rewrite(Generic[Row]):
+    """One call of `AsyncCollection.rewrite`, which describes the arguments."""
+
+    def __init__(
+        self,
+        row_type: RowType[Row],
+        indexes: Indexes,
+        function: Callable[[Any], Row | Awaitable[Row]] | None,
+        old_class: type | None,
+        remove: Sequence[str],
+    ) -> None:
+        if isinstance(remove, str):
+            raise TypeError(f"remove must be a list: [{remove!r}]")
+        kept = _stored_names(row_type.row_class)
+        if declared := [name for name in remove if row_type.stored_names(name)[0] in kept]:
+            raise ValueError(f"{row_type.row_class.__name__} still has the field {declared[0]}: remove it there first")
+        self._type: Final = row_type
+        self._indexes: Final = indexes
+        self._function: Final = function
+        self._reader: Final = Codec(old_class or row_type.row_class)
+        self._old_reader: Final = self._reader if old_class else None
+        self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
+        self._step_rows = MAX_STEP_ROWS
+
+    async def run(self, client: AsyncClient, key: bytes, report: Callable[[int], object] | None) -> int:
+        """Continue the rewrite whose progress is in this key. Returns its number of rows."""
+        while True:
+            rows = self._step_rows
+            try:
+                progress = await client.transactional(self._step)(key)
+            except TooLarge:
+                if rows == 1:
+                    raise
+                continue
+            self._step_rows = min(4 * self._step_rows, MAX_STEP_ROWS)
+            if report is not None:
+                await _result(report(progress.rows))
+            if progress.done:
+                return progress.rows
+
+    async def _step(self, t: AsyncTransaction, key: bytes) -> RewriteProgress:
+        # If this attempt has a conflict or is too large, the next one takes half as many rows.
+        count, self._step_rows = self._step_rows, max(1, self._step_rows // 2)
+        progress = msgspec.json.decode(await t._value(key) or b"{}", type=RewriteProgress)
+        if progress.done:
+            return progress
+        indexed = await self._indexes.stored_fields(t)
+        if needed := self._removed.intersection(field.name for field in indexed):
+            raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
+        prefix = self._indexes.row_prefix
+        pairs, is_last = await next_step(t, prefix, prefix + progress.after.encode(), count)
+        for pair in pairs:
+            try:
+                await self._rewrite(t, pair, indexed)
+            except Exception as error:
+                error.add_note(
+                    f"The rewrite stopped at {pair.key!r}. Its next call continues after {progress.rows} rows."
+                )
+                raise
+        after = "" if is_last else pairs[-1].key.removeprefix(prefix).decode()
+        progress = RewriteProgress(progress.rows + len(pairs), after, is_last)
+        t._set(key, msgspec.json.encode(progress))
+        return progress
+
+    async def _rewrite(self, t: AsyncTransaction, pair: KeyValue, indexed: Sequence[KeyField]) -> None:
+        row = self._reader.decode(self._type.with_defaults(pair.value, indexed))
+        if self._function is not None and (row := await _result(self._function(row))) is None:
+            raise TypeError("the function of a rewrite must return the new row")
+        key, replacing = self._type.encode(row, self._old_reader)
+        if self._indexes.row_prefix + key != pair.key:
+            raise ValueError("a rewrite can't change the key of a row: copy the rows to a new collection")
+        document = msgspec.json.decode(replacing(pair.value))
+        kept = {name: each for name, each in document.items() if name.removesuffix(SUFFIX) not in self._removed}
+        if (data := msgspec.json.encode(kept)) != pair.value:
+            await self._indexes.write_row(t, key, data)
+
+
+def _stored_names(row_class: type) -> set[str]:
+    return {field.stored_name for field in (fields_of(row_class) or {}).values()}
+
+
+async def _result(returned: Any) -> Any:
+    return await returned if inspect.isawaitable(returned) else returned

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import accumulate
 from operator import itemgetter
@@ -21,6 +21,7 @@ from ostraka.database import error_messages
 from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,
+    VERSION_13,
     Calls,
     CallsDone,
     DatabaseStatus,
@@ -31,8 +32,9 @@ from ostraka.database.commands import (
     SessionBegun,
     decode_reply,
 )
-from ostraka.embed.definition import Definition, Method, encode, error_of, failure_of, fits_future
+from ostraka.embed.definition import CorrectedCall, Definition, Method, encode, error_of, failure_of, fits_future
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.results import LocalResults, copy_of, unfitting
 from ostraka.embed.signals import is_from_signal
 from ostraka.errors import (
     NotExecuted,
@@ -77,13 +79,14 @@ _ENCODED: Final[Callable[[Call], bytes]] = itemgetter(2)
 class _Request:
     """Calls that the cluster executes together, or reads that wait for the same read index."""
 
-    __slots__ = ("attempts", "calls", "deadline", "level", "session")
+    __slots__ = ("attempts", "calls", "deadline", "level", "results", "session")
 
     def __init__(self, calls: list[Call], deadline: Instant, level: ReadLevel | None = None) -> None:
         """`level`: the consistency level of a read. None: linearizable."""
         self.calls = calls
         self.deadline = deadline
         self.level = level
+        self.results: LocalResults | None = None
         self.session = 0  # The session in which the request was sent; 0: none yet.
         self.attempts = 0  # Number of attempts that may have been executed.
 
@@ -116,7 +119,7 @@ class CallQueue:
         self._requests: Final[dict[int, _Request]] = {}  # Unanswered requests by number, the oldest first.
         self._reads: Final[dict[_Request, None]] = {}  # Unanswered reads, the oldest first.
         self._alarm_is_set = False
-        self._is_exact = False  # True once the cluster has `VERSION_12`.
+        self._version = 1  # The command version of the cluster, as far as calls depend on it.
 
     def call(self, call: Call) -> None:
         """Let all replicas execute a method. Raises NotExecuted."""
@@ -173,7 +176,7 @@ class CallQueue:
     def _read_now(self, definition: Definition, method: Method, encoded: bytes) -> Any:
         """Execute a method on this member's replica."""
         result = method.call_on(self.application.objects[definition.name].value, encoded)
-        return method.decode_result(encode(result))  # The caller must not change the state through the result.
+        return copy_of(method, result, encode(result))
 
     def close(self, refusal: OstrakaError) -> None:
         """Refuse further calls, and end all open ones."""
@@ -228,10 +231,15 @@ class CallQueue:
         if not request.session:
             self._register()
             return
-        if not self._is_exact and not self._group.byzantine:
-            self._is_exact = self._group.query(ReadStatus()).cluster_version >= VERSION_12
-        head = EXACT + ARRAY if self._is_exact else ARRAY
+        if self._version < VERSION_13 and not self._group.byzantine:
+            self._version = self._group.query(ReadStatus()).cluster_version
+        if self._version < VERSION_13 and CorrectedCall in map(type, map(_ENCODED, request.calls)):
+            request.calls = [*_for_older_members(request.calls)]
+        head = EXACT + ARRAY if self._version >= VERSION_12 else ARRAY
         calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
+        if request.results is None or request.results.calls != calls:
+            request.results = LocalResults(calls)
+        self.application.awaited.add(request.results)
         acked = next(iter(self._requests)) - 1
         request.attempts += 1
         self._group.propose(
@@ -251,7 +259,8 @@ class CallQueue:
             self._evicted(number, request)
             return
         if isinstance(done, CallsDone):
-            _deliver(request.calls, done.payload)
+            assert request.results is not None
+            _deliver(request.calls, done.payload, request.results.of(done.payload))
         else:
             assert isinstance(done, Failure), f"calls were answered with {done}"
             request.attempts = int(done.outcome_unknown)
@@ -376,12 +385,24 @@ def _fitting(calls: list[Call], is_first: bool) -> int:
     return len(calls) if total <= limit else max(1, bisect_right(list(accumulate(sizes)), limit))
 
 
-def _deliver(calls: list[Call], payload: bytes) -> None:
-    """Give each caller its result or exception."""
-    method = calls[0][1]
-    if len(set(map(_METHOD, calls))) == 1:  # Then all results have the same type.
+def _for_older_members(calls: list[Call]) -> Iterator[Call]:
+    """The calls without corrections. Those whose arguments would change are refused."""
+    for definition, method, encoded, promise in calls:
+        if not isinstance(encoded, CorrectedCall):
+            yield definition, method, encoded, promise
+        elif not encoded.refusal:
+            yield definition, method, encoded.uncorrected, promise
+        elif not promise.done():
+            promise.set_exception(
+                TypeError(f"{method.full_name} was not called. With PBFT or beside older members, {encoded.refusal}")
+            )
+
+
+def _deliver(calls: list[Call], payload: bytes, local: dict[int, Any]) -> None:
+    """Give each caller its result or exception. `local`: see `LocalResults`."""
+    if not local and len(set(map(_METHOD, calls))) == 1:  # Then all results have the same type.
         with contextlib.suppress(Exception):  # Then the loop below finds the result that does not fit.
-            same = method.decode_replies(payload)
+            same = calls[0][1].decode_replies(payload)
             if not same.failures:
                 for (_, _, _, promise), result in zip(calls, same.results, strict=True):
                     if not promise.done():  # Otherwise its caller was cancelled.
@@ -395,8 +416,10 @@ def _deliver(calls: list[Call], payload: bytes) -> None:
             promise.set_exception(error_of(definition, method, replies.failures[position]))
             continue
         try:
-            promise.set_result(method.decode_result(encoded))
+            result = local[position] if position in local else method.decode_result(encoded)
         except Exception as error:  # noqa: BLE001 - decoding runs the user's `__post_init__`.
-            promise.set_exception(
-                TypeError(f"{method.full_name} was executed, but its result does not fit its annotation: {error}")
-            )
+            result = unfitting(method, error)
+        if type(result) is TypeError:
+            promise.set_exception(result)
+        else:
+            promise.set_result(result)

@@ -1,7 +1,7 @@
 """Definitions of replicated classes: their methods become commands, and the attributes of an object are its state.
 
 All values are encoded with msgpack. Annotations tell the types to decode. Without one, an argument or a result must be
-plain data (numbers, strings, bytes, lists, dicts).
+plain data (numbers, strings, bytes, lists, dicts). A call has corrections for the types and zones that msgpack loses.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from ostraka.embed.marks import READS
 from ostraka.embed.order import declares_set, in_order
 from ostraka.embed.state import StateFormat
 from ostraka.errors import ConfigurationError, Refused
+from ostraka.model.declarations import types_of
+from ostraka.model.differences import Difference, corrected, differences, encode_corrections, is_plainly_same
 from ostraka.model.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
 from ostraka.model.tagged import LARGEST, SMALLEST
 
@@ -30,6 +32,7 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Nesting levels. An object may have more, to store its arguments.
 
+_CORRECTED: Final = "+"  # Follows the name of the method in a call with corrections.
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.
@@ -49,6 +52,20 @@ class Replies(msgspec.Struct, Generic[R], frozen=True, array_like=True, gc=False
 
     results: list[R]  # One for each call. A failed one has None.
     failures: dict[int, Failed]  # The exceptions, by the positions of their calls.
+
+
+class CorrectedCall(bytes):
+    """An encoded call with corrections for its arguments. Members know it since command version 13."""
+
+    uncorrected: bytes  # The call for older members.
+    refusal: str  # The reason why they must not get it; empty: they may.
+
+
+def _correct_arguments(call: Any) -> None:
+    try:
+        call.arguments = corrected(call.arguments, call.corrections)
+    except LookupError as error:  # Such as a zone that is not installed here. Then the call can't be decoded.
+        raise ValueError(str(error)) from None
 
 
 class Method:
@@ -82,8 +99,19 @@ class Method:
             tag=self.key,
             gc=False,
         )
-        self._decode_call: Final[Callable[[bytes], Any]] = msgspec.msgpack.Decoder(self.call_type).decode
+        self.corrected_call_type: Final[type[msgspec.Struct]] = msgspec.defstruct(
+            "Call",
+            [("corrections", bytes)],
+            bases=(self.call_type,),
+            tag=self.key + _CORRECTED,
+            namespace={"__post_init__": _correct_arguments},
+        )
+        self._decode_call: Final[Callable[[bytes], Any]] = msgspec.msgpack.Decoder(
+            self.call_type | self.corrected_call_type
+        ).decode
+        self._argument_types: Final = [*map(types_of, self.types)]
         result = hints.get("return", Any)
+        self.result_types: Final = types_of(result)
         self.decode_result: Final[Callable[[Any], Any]] = msgspec.msgpack.Decoder(result).decode
         self.decode_replies: Final[Callable[[bytes], Replies[Any]]] = msgspec.msgpack.Decoder(
             Replies[result]  # type: ignore[valid-type]
@@ -119,16 +147,37 @@ class Method:
                 # Each level takes at least one byte.
                 if len(encoded) > MAX_ARGUMENT_DEPTH and len(Shape(arguments).types) > MAX_ARGUMENT_DEPTH + 1:
                     raise TooDeep
-                self._decode_call(encoded)  # This finds wrong types before the call is sent to the replicas.
+                decoded = self._decode_call(encoded).arguments  # This finds wrong types before the call is sent.
+                if not is_plainly_same(arguments, decoded):
+                    return self._with_corrections(arguments, decoded, encoded)
         except (RecursionError, TooDeep):
             raise TypeError(f"{self.full_name}: an argument has more than {MAX_ARGUMENT_DEPTH} levels") from None
         except (TypeError, ValueError, msgspec.DecodeError, OverflowError) as error:
             raise TypeError(f"{self.full_name}: {error}") from None
         return encoded
 
+    def _with_corrections(self, arguments: tuple[Any, ...], decoded: tuple[Any, ...], encoded: bytes) -> bytes:
+        found: list[Difference] = []
+        for position, types in enumerate(self._argument_types):
+            found += differences(arguments[position], decoded[position], types, (position,))
+        if not found:
+            return encoded
+        call = CorrectedCall(encode((self.key + _CORRECTED, arguments, encode_corrections(found))))
+        self._decode_call(call)  # A call that can't be decoded would stop all members.
+        call.uncorrected, call.refusal = encoded, next((str(each) for each in found if not _is_harmless(each)), "")
+        return call
+
     def call_on(self, instance: Any, encoded: bytes) -> Any:
         """Execute an encoded call on this object."""
         return self.function(instance, *self._decode_call(encoded).arguments)
+
+
+def _is_harmless(found: Difference) -> bool:
+    """True if a part only becomes a list instead of a tuple, or an equal value that has no other rules for its zone."""
+    if type(found.before) is tuple and type(found.after) is list:
+        return all(map(_is_harmless, differences(list(found.before), found.after, (Any,))))
+    zone = getattr(found.before, "tzinfo", None)
+    return bool(found.before == found.after) and (zone is None or zone.utcoffset(None) is not None)
 
 
 def _with_positions(function: Callable[..., Any], named: Sequence[str]) -> Callable[..., Any]:

@@ -23,6 +23,7 @@ import sys
 from collections.abc import Callable, Sequence
 from types import MethodType
 from typing import Annotated, Any, Final, Union
+from weakref import WeakSet
 from zlib import crc32
 
 import msgspec
@@ -30,10 +31,12 @@ import msgspec
 from ostraka.database.commands import VERSION_11, VERSION_12
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
+from ostraka.embed.results import LocalResults
 from ostraka.embed.signals import is_from_signal
 from ostraka.embed.state import Snapshot
 from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.ids import Index
+from ostraka.model.shapes import SCALARS
 
 CHECKPOINT_BYTES: Final = 256 << 10  # Minimum size of the journal at which a checkpoint is written.
 ROW_BYTES: Final = 256 << 10  # Maximum size of a row of a checkpoint.
@@ -138,6 +141,9 @@ class ReplicatedObjects:
         }
         methods = [(each, method) for each in self.objects.values() for method in each.definition.methods.values()]
         self._methods: Final = {method.call_type: (each, method) for each, method in methods}
+        if not byzantine:  # PBFT clusters stay at version 1.
+            self._methods.update((method.corrected_call_type, (each, method)) for each, method in methods)
+        self.awaited: Final[WeakSet[LocalResults]] = WeakSet()  # One for each open request of this member's program.
         self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
             list[Union[tuple(self._methods)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
@@ -152,7 +158,10 @@ class ReplicatedObjects:
         self._limit_journal()
 
     def execute(self, calls: bytes) -> bytes:
-        replies = encode(self._execute(calls))
+        awaited = [each for each in self.awaited if each.calls == calls]
+        replies = encode(self._execute(calls, awaited))
+        for each in awaited:
+            each.end_execution(replies)
         self._executed.append(calls)
         self.checksum = crc32(replies, self.checksum)
         return replies
@@ -169,7 +178,7 @@ class ReplicatedObjects:
             finally:
                 sys.setrecursionlimit(limit)
 
-    def _execute(self, encoded: bytes) -> Replies[Any]:
+    def _execute(self, encoded: bytes, awaited: Sequence[LocalResults] = ()) -> Replies[Any]:
         try:
             calls = self._decode(encoded)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -206,6 +215,10 @@ class ReplicatedObjects:
                 failures[len(results)] = failure_of(error, is_exact)
                 results.append(None)
                 kind = None  # The object was replaced.
+            else:
+                if awaited and type(result) not in SCALARS:
+                    for each in awaited:
+                        each.add(len(results) - 1, method, result, results[-1])
         return Replies(results, failures)
 
     def _undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> None:

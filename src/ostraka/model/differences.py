@@ -23,7 +23,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from ostraka.model.declarations import Types, classes_of, fields_of, item_types
-from ostraka.model.shapes import SCALARS, set_field
+from ostraka.model.shapes import SCALARS, Shape, TooDeep, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged, is_standard
 
 Steps = tuple[str | int, ...]
@@ -32,6 +32,7 @@ Steps = tuple[str | int, ...]
 SEQUENCES: Final = (list, tuple, deque)
 SETS: Final = (set, frozenset)
 
+_PLAIN: Final = SCALARS | {list, tuple, dict}
 _EXTRAS: Final = "__pydantic_extra__"  # The attribute with the undeclared fields of a model that allows them.
 
 
@@ -78,6 +79,18 @@ def differences(before: Any, after: Any, types: Types, path: Steps = ()) -> Iter
         yield Difference(path, before, after, types)
 
 
+def is_plainly_same(before: Any, after: Any) -> bool:
+    """A proof that there are no differences, which is much faster for large values. False: ask `differences`."""
+    if type(before) in SCALARS:
+        return type(before) is type(after) and bool(before == after)
+    if type(before) in SEQUENCES and SCALARS.issuperset(map(type, before)):
+        return bool(before == after)
+    with suppress(TooDeep):
+        # A record's `==` may ignore fields, and that of a time ignores its zone.
+        return bool(before == after) and all(map(_PLAIN.issuperset, Shape(before).types))
+    return False
+
+
 def encode_corrections(found: Sequence[Difference]) -> bytes:
     """The original parts, for `corrected`. Raises ValueError if one needs a class that another program may lack."""
     corrections = []
@@ -94,7 +107,8 @@ def encode_corrections(found: Sequence[Difference]) -> bytes:
 def corrected(value: Any, corrections: bytes) -> Any:
     """A decoded value with its original parts."""
     for path, part in decode_tagged(corrections, ""):
-        value = with_part(value, path, part)
+        with suppress(AttributeError):  # This version of a class lacks the field.
+            value = with_part(value, path, part)
     return value
 
 

@@ -17,6 +17,7 @@ from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
 from ostraka.client.collections.keys import NULL, KeyField
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.typed_json.corrections import SUFFIX, is_correction
 from ostraka.errors import PermissionDenied
 
 if TYPE_CHECKING:
@@ -98,10 +99,11 @@ def _as_stored(read: Any, completed: Any, stored: Any) -> Any:
     """The JSON that was read, with the stored values of its missing fields. The stored row may be a later version."""
     match read, completed, stored:
         case dict(), dict(), dict():
-            return {
-                key: _as_stored(read[key], each, stored.get(key)) if key in read else stored.get(key, each)
-                for key, each in completed.items()
-            }
+            merged = {key: _as_stored(each, completed[key], stored.get(key)) for key, each in read.items()}
+            for name in (key for key in completed if key not in read and not is_correction(key, completed)):
+                source = stored if name in stored else completed
+                merged |= {key: source[key] for key in (name, name + SUFFIX) if key in source}
+            return merged
         case list(), list(), list():
             return [*map(_as_stored, read, completed, stored), *completed[len(stored) :]]
     return completed

@@ -44,7 +44,7 @@ def apply_corrections(decoded: Node) -> None:
                 case [checksum, str(text)] if checksum == _checksum(field):
                     try:
                         set_field(record.value, str(name), corrected(field.value, b64decode(text)))
-                    except (LookupError, AttributeError, TypeError) as error:  # Such as a zone that is not installed.
+                    except (LookupError, TypeError) as error:  # Such as a zone that is not installed.
                         raise ValueError(f"{field.slot}{SUFFIX} can't be applied: {error}") from None
 
 

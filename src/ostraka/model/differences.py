@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -165,15 +165,19 @@ def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str |
     if isinstance(before, SEQUENCES + SETS) and isinstance(after, SEQUENCES) and len(before) == len(after):
         if getattr(before, "maxlen", None) != getattr(after, "maxlen", None):
             return None
+        if isinstance(before, SETS):
+            before = _in_order_of(after, before, _as_json)
         items = item_types(types)
         return ((step, one, other, items) for step, (one, other) in enumerate(zip(before, after, strict=True)))
     return None
 
 
-def _in_order_of(model: Iterable[Any], items: Iterable[Any]) -> list[Any]:
+def _in_order_of(
+    model: Iterable[Any], items: Iterable[Any], key: Callable[[Any], Any] = lambda each: each
+) -> list[Any]:
     """Items in the order of the equal ones in `model`."""
-    positions = {each: position for position, each in enumerate(model)}
-    return sorted(items, key=lambda each: positions.get(each, 0))
+    positions = {key(each): position for position, each in enumerate(model)}
+    return sorted(items, key=lambda each: positions.get(key(each), 0))
 
 
 def _has_same_contents(before: Any, after: Any, types: Types) -> bool:

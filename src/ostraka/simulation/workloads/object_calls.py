@@ -25,7 +25,9 @@ from ostraka.database.commands import VERSION_11
 from ostraka.embed.calls import Call, CallQueue
 from ostraka.embed.definition import Definition, encode, error_of
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.results import LocalResults
 from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.model.differences import differences
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
@@ -51,6 +53,7 @@ class SimulatedCall:
         self.trace_id = 0
         self.positions: list[int] = []  # Its positions in the order of all executed calls.
         self.expected: Any = None  # The result, or the exception, of the second execution.
+        self.original: Any = None  # That result with the types that its reply lacks: see `LocalResults`.
         self.result: Any = None
         self.error: Exception | None = None
         self._is_done = False
@@ -196,7 +199,8 @@ class ObjectCalls:
 
     def _decided(self, request: Request, calls: commands.Calls, payload: bytes) -> None:
         """Execute newly decided calls again. Check that each call has the same result."""
-        expected = decode_replies(self._reference.execute(calls.payload))
+        self._reference.awaited.add(originals := LocalResults(calls.payload))
+        expected = decode_replies(encoded_replies := self._reference.execute(calls.payload))
         found = decode_replies(payload)
         sent = self._sent[request.client, request.number]
         for place, executed in enumerate(msgpack.decode(calls.payload.removeprefix(EXACT), type=list[Raw])):
@@ -219,6 +223,7 @@ class ObjectCalls:
             call.expected = (
                 error_of(definition, method, failed) if failed else method.decode_result(expected.results[place])
             )
+            call.original = originals.of(encoded_replies).get(place, call.expected)
         instance = self._reference.objects[self._definition.name].value
         self._definition.require_same(instance, calls.payload.startswith(EXACT))
         self._position_of[self._reference.checksum] = self._position
@@ -236,7 +241,8 @@ class ObjectCalls:
             position = call.positions[0] if call.positions else self._read_position(call)
             if call.positions:
                 found = call.result if error is None else error
-                assert repr(found) == repr(call.expected), (
+                is_original = error is None and not any(differences(call.original, found, (Any,)))
+                assert is_original or repr(found) == repr(call.expected), (
                     f"{call} returned {found!r}, but {call.expected!r} was executed"
                 )
             self._known = max(self._known, position)

@@ -219,3 +219,15 @@ def test_only_defaults_that_vary_are_completed(kind):
     data = codec.completed(b'{"items": [{}, {}], "new": 1}')
     assert json.loads(data).keys() == {"items", "new", "at", "at@python"}
     assert codec.completed(data) == data and codec.decode(data) == codec.decode(data)
+
+
+def test_options_of_pydantic_lose_nothing():
+    state = StrEnum("State", "new")
+
+    class Open(pydantic.BaseModel, extra="allow", use_enum_values=True):
+        status: state = state.new
+
+    assert again(Open()) == Open()
+    newer = record("model", at=datetime)
+    stored = Codec(newer).encode(newer(at=TWICE))
+    assert Codec(newer).decode(Codec(Open).encode(Codec(Open).decode(stored), stored)).at.tzinfo is BERLIN

@@ -292,6 +292,22 @@ def test_a_scan_visits_each_row_once_while_its_loop_writes(client, selection):
     assert [each.price - change for each in orders.scan()] == [0, 2, 3, 4, 5, 6, 70, 8, 0]
 
 
+@pytest.mark.parametrize("page", [1, 100])
+def test_a_scan_of_plain_keys_visits_each_once_too(client, page):
+    for key in "abc":
+        client.put(key, "old")
+    with client.transaction() as t:
+        t.add("d", 1)
+        visited = []
+        for pair in t.scan(prefix="", page=page):
+            visited.append(pair.key + pair.value)
+            assert len(visited) <= 3
+            t.put(b"z" + pair.key, "moved")
+            t.delete("b")
+            t.put("c", "new")
+    assert visited == [b"aold", b"cnew", b"d1"]
+
+
 def test_a_generated_default_is_the_same_for_all_readers(client):
     (older, old), (orders, _) = version(client), version(client, unique("token"), token=(UUID, uuid4))
     with orders.watch() as changes:

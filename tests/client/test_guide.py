@@ -51,7 +51,7 @@ def test_an_example_runs(example: str, endpoint: str, is_etcd: bool) -> None:
         assert main(["del", "--prefix", "", "--keyspace", "bank", "--endpoints", endpoint]) == 0
     command = [sys.executable, "-W", "error", "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    if is_etcd and (".session(" in example or ".transaction" in example or "keyspace=" in example):
+    if is_etcd and any(each in example for each in (".session(", ".transaction", ".collection(", "keyspace=")):
         assert "NotSupported" in done.stderr, done.stderr
         return
     assert done.returncode == 0 and not done.stderr, done.stderr

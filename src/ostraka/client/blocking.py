@@ -15,7 +15,7 @@ from ostraka.client.kv import PAGE, AsyncBasicKV, AsyncKV, AsyncScan
 from ostraka.client.lease import AsyncLease, AsyncLoss
 from ostraka.client.locks import AsyncElection, AsyncLeadership, AsyncLock, AsyncObservation, AsyncQueuedKey
 from ostraka.client.operations import BoundTxn, Key
-from ostraka.client.results import TxnResult
+from ostraka.client.results import KeyValue, TxnResult
 from ostraka.client.session import AsyncSession
 from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare, blocking
 from ostraka.client.transactional import Transactional, TransactionParameter
@@ -39,7 +39,8 @@ class Scan(BlockingWrapper[AsyncScan]):
     def __iter__(self) -> Self:
         return self
 
-    __next__ = blocking(AsyncScan.__anext__)
+    def __next__(self) -> KeyValue:
+        return self._thread.wait(self._wrapped.__anext__())
 
 
 AnyBasicKV = TypeVar("AnyBasicKV", bound=AsyncBasicKV)

@@ -196,10 +196,13 @@ class AsyncBasicKV:
         """
         order = Order.DESCEND if reverse else Order.NONE
         query = Get(key, end, prefix, page, revision, order, keys_only=keys_only, serializable=serializable)
-        scan = AsyncScan(self, query.message(), timeout, Level(consistency, max_staleness))
+        scan = self._new_scan(query.message(), timeout, Level(consistency, max_staleness))
         if after is not None:
             scan._continue_after(as_bytes(after))
         return scan
+
+    def _new_scan(self, request: Any, timeout: float | None, level: Level) -> AsyncScan:
+        return AsyncScan(self, request, timeout, level)
 
     async def delete(
         self,

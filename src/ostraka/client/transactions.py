@@ -23,11 +23,11 @@ from ostraka.api import etcd
 from ostraka.client import outside_writes
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
-from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV
+from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV, AsyncScan
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
-from ostraka.client.results import Order, SortBy
+from ostraka.client.results import KeyValue, Order, SortBy
 from ostraka.client.session import AsyncSession
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
@@ -397,6 +397,9 @@ class AsyncTransaction(AsyncBasicKV):
         _refuse_levels(level)
         return await self._range(request, timeout)
 
+    def _new_scan(self, request: Any, timeout: float | None, level: Level) -> AsyncScan:
+        return _TransactionScan(self, request, timeout, level)
+
     async def _read_page(self, request: Any, timeout: float | None, level: Level) -> Any:
         _refuse_levels(level)
         return await self._range(request, timeout, is_page=True)
@@ -533,6 +536,29 @@ class AsyncTransaction(AsyncBasicKV):
     def _check_open(self) -> None:
         if not self._open:
             raise NotExecuted("a transaction can only be used within its own `with` or `async with`, and process")
+
+
+class _TransactionScan(AsyncScan):
+    """The keys that existed when the scan began, with the transaction's changes, whatever the size of its pages.
+
+    Otherwise a loop that moves each key ahead would meet it again on a later page.
+    """
+
+    def __init__(self, transaction: AsyncTransaction, request: Any, timeout: float | None, level: Level) -> None:
+        super().__init__(transaction, request, timeout, level)
+        is_past = request.revision not in (0, transaction._snapshot)
+        self._writes: Final = {} if is_past else transaction._writes
+        self._earlier: Final = {key: self._writes.get(key) for key in transaction._written_keys(request)}
+
+    async def __anext__(self) -> KeyValue:
+        while True:
+            pair = await super().__anext__()
+            earlier = self._earlier.get(pair.key)
+            if self._writes.get(pair.key) is earlier:
+                return pair
+            existed = pair.create_revision != UNCOMMITTED if earlier is None else earlier.value is not None
+            if existed and (present := await self._kv.get(pair.key, timeout=self._timeout)) is not None:
+                return pair if self._request.keys_only else present
 
 
 def _sum(key: bytes, value: bytes | None, amount: int) -> bytes:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 from inspect import isabstract
 from typing import Any, Final, NamedTuple
 from zoneinfo import ZoneInfo
@@ -130,8 +131,10 @@ def with_part(value: Any, path: Steps, part: Any) -> Any:
 def _may_be_converted(before: Any, after: Any, types: Types) -> bool:
     """True if a value may return with another class, because it lacks its declared one."""
     classes = classes_of(types)
-    if fields_of(type(before)) is not None or type(before) in classes:
-        return False
+    if fields_of(type(before)) is not None:  # Pydantic has a class for `Box[int]`, and another one for `Box`.
+        return getattr(after, "__pydantic_generic_metadata__", {}).get("origin") is type(before)
+    if type(before) in classes:
+        return isinstance(before, Enum) and type(after) not in classes  # Pydantic's `use_enum_values`.
     if any(kind is Any or (isabstract(kind) and isinstance(before, kind)) for kind in classes):
         return isinstance(before, type(after)) and not is_standard(before)  # Such as a StrEnum, which equals its str.
     return True
@@ -141,7 +144,7 @@ def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str |
     """The direct parts of both values, with their steps and types. None: they must be compared as a whole."""
     if (fields := fields_of(type(after))) is not None:
         declared = {name: field.types for name, field in fields.items()}
-        if type(before) is type(after):
+        if isinstance(after, type(before)):
             declared |= {_EXTRAS: (Any,)} if hasattr(after, _EXTRAS) else {}
             return [
                 (name, getattr(before, name, None), getattr(after, name, None), declared[name]) for name in declared
@@ -193,6 +196,8 @@ def _has_same_contents(before: Any, after: Any, types: Types) -> bool:
         return bool(before.tolist() == after.tolist())
     if before == after or (before != before and after != after):  # NaN equals nothing.
         return True
+    if type(before) is type(after) is msgspec.Raw:  # Its spaces don't matter.
+        return bool(msgspec.json.decode(before) == msgspec.json.decode(after))
     if type(before) is type(after):
         has_no_equality = before.__class__.__eq__ is object.__eq__
         return has_no_equality and before.__getstate__() == after.__getstate__()

@@ -323,9 +323,9 @@ class AsyncCollection(Generic[Row]):
 class AsyncRowWatch(Generic[Row]):
     """The changes of a collection's rows: use it with `async with` and `async for`, like an `AsyncWatch`."""
 
-    def __init__(self, events: AsyncWatch[Event], reader: RowReader[Row]) -> None:
+    def __init__(self, events: AsyncWatch[Event], row_type: RowReader[Row]) -> None:
         self._events: Final = events
-        self._reader: Final = reader
+        self._reader: Final = row_type
         self._pending: Event | None = None  # It stays if a call fails or is cancelled while its row is completed.
 
     async def __aenter__(self) -> Self:

@@ -98,6 +98,8 @@ class Codec:
             if not (new.fields and isinstance(old_json, dict)):
                 return data
             old = Node(new.value, old_json | dict.fromkeys(json))
+        if plain.encode(old.value) == stored:
+            return data
         unknown = list(unknown_fields(old, new, is_converted=reader is not None))
         if not unknown:
             return data

@@ -8,7 +8,7 @@ COMPILED := build/compiled
 ETCD := build/etcd
 PEERS := build/peers
 
-.PHONY: install demo test test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda test-programs site pictures clean
+.PHONY: install demo test test-slow test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda test-programs site pictures clean
 
 install: $(STAMP)
 
@@ -40,9 +40,14 @@ demo: $(RUNNABLE)
 
 # The tests start hundreds of processes. Each would compile all modules itself if Python may not write bytecode.
 # Many tests wait for elections and timeouts, so two cores have time for a third test.
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/pytest -n 3 --dist worksteal
+
 test: install
-	$(BIN)/python -m compileall -q src
-	$(BIN)/pytest -n 3 --dist worksteal
+	$(PYTEST) @tests/quick.txt
+
+# All tests that `make test` leaves out.
+test-slow: install
+	$(PYTEST) $$(sed 's/^/--ignore=/' tests/quick.txt)
 
 # The tests nearest to the dependencies, with the lowest versions that pyproject.toml allows.
 LOWEST := build/lowest

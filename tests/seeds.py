@@ -14,7 +14,7 @@ long_search = pytest.mark.skipif(not IS_SOAK, reason="part of `make soak`: it se
 
 
 def until_seen(seeds: range, counts: Counter[str], wanted: Collection[str] = ()) -> Iterator[int]:
-    """The seeds to run. `make test` runs the first third, and further ones until `counts` has all wanted events."""
+    """The seeds to run. CI runs the first third, and further ones until `counts` has all wanted events."""
     for done, seed in enumerate(seeds):
         if not IS_SOAK and 3 * done >= len(seeds) and all(counts[what] for what in wanted):
             return

@@ -14,17 +14,18 @@ import math
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime, time, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from inspect import isabstract
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
 
 from ostraka.model.declarations import Types, classes_of, fields_of, item_types
-from ostraka.model.shapes import SCALARS, Shape, TooDeep, set_field
+from ostraka.model.shapes import SCALARS, field_names, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged, is_standard
 
 Steps = tuple[str | int, ...]
@@ -33,7 +34,7 @@ Steps = tuple[str | int, ...]
 SEQUENCES: Final = (list, tuple, deque)
 SETS: Final = (set, frozenset)
 
-_PLAIN: Final = SCALARS | {list, tuple, dict}
+_ATOMS: Final = SCALARS | {Decimal, UUID, date, timedelta}
 _EXTRAS: Final = "__pydantic_extra__"  # The attribute with the undeclared fields of a model that allows them.
 
 
@@ -81,15 +82,21 @@ def differences(before: Any, after: Any, types: Types, path: Steps = ()) -> Iter
 
 
 def is_plainly_same(before: Any, after: Any) -> bool:
-    """A proof that there are no differences, which is much faster for large values. False: ask `differences`."""
-    if type(before) in SCALARS:
-        return type(before) is type(after) and bool(before == after)
-    if type(before) in SEQUENCES and SCALARS.issuperset(map(type, before)):
+    """A quick proof that there are no differences, for the most common types. False: ask `differences`."""
+    kind = type(before)
+    if kind is not type(after):
+        return False
+    if kind in _ATOMS or before is after:
         return bool(before == after)
-    with suppress(TooDeep):
-        # A record's `==` may ignore fields, and that of a time ignores its zone.
-        return bool(before == after) and all(map(_PLAIN.issuperset, Shape(before).types))
-    return False
+    if kind is dict:
+        before, after = [*before, *before.values()], [*after, *after.values()]
+    elif names := field_names(kind):  # A record's `==` may ignore fields.
+        before, after = [getattr(before, name, None) for name in names], [getattr(after, name, None) for name in names]
+    elif kind not in (list, tuple):
+        return kind is datetime and before.tzinfo is after.tzinfo and (before, before.fold) == (after, after.fold)
+    if SCALARS.issuperset(map(type, before)):
+        return bool(before == after)
+    return len(before) == len(after) and all(map(is_plainly_same, before, after))
 
 
 def encode_corrections(found: Sequence[Difference]) -> bytes:

@@ -231,3 +231,11 @@ def test_options_of_pydantic_lose_nothing():
     newer = record("model", at=datetime)
     stored = Codec(newer).encode(newer(at=TWICE))
     assert Codec(newer).decode(Codec(Open).encode(Codec(Open).decode(stored), stored)).at.tzinfo is BERLIN
+
+
+def test_a_value_that_does_not_fit_keeps_its_unknown_fields_or_stays():
+    stored = b'{"part": {"n": "text", "new": 1}, "other": 2}'
+    row, strict = record("struct", part=Frozen), record("struct", part=Strict)
+    assert json.loads(Codec(row).encode(row(part=Frozen(3)), stored)) == {"part": {"n": 3, "new": 1}, "other": 2}
+    with pytest.raises(ValueError, match="forbids a stored field"):
+        Codec(strict).encode(strict(part=Strict()), stored)

@@ -375,3 +375,14 @@ def test_a_rewrite_retypes_and_removes_indexed_fields(client):
     orders.drop_index("zip")
     assert convert() == 1 and orders.find(zip="01067") == [row(id=1, zip="01067")]
     assert json.loads(client.get("orders/@row/p500:1#").value) == {"id": 1, "zip": "01067"}
+
+
+def test_a_new_serializer_needs_a_rewrite(client):
+    older, old = version(client, "token", token=UUID)
+    older.put(old(id=1, token=(token := UUID(int=7))))
+    as_hex = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.hex)]
+    orders, _ = version(client, "token", kind="model", token=as_hex)
+    with pytest.raises(ValueError, match="token in another form: call rewrite"):
+        orders.find(token=token)
+    orders.rewrite("hex")
+    assert ids(orders.find(token=token)) == [1]

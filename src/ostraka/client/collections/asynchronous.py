@@ -120,8 +120,8 @@ class AsyncCollection(Generic[Row]):
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
         pair = await (self._transaction or self._client).get(self._indexes.row_prefix + self._whole_key(key))
-        if pair is None and not self._indexes.is_key_checked:  # With a key of another type, no row would be found.
-            await self._indexes.schema(await self._reader.transaction())
+        if pair is None:
+            await self._check_class()
         return None if pair is None else (await self._reader.row(pair.key, pair.value))[0]
 
     async def put(self, row: Row) -> None:
@@ -154,7 +154,7 @@ class AsyncCollection(Generic[Row]):
 
         async def delete(t: AsyncTransaction) -> Row | None:
             if (data := await t._value(stored_key := self._indexes.row_prefix + encoded)) is None:
-                await self._indexes.schema(t)  # See `get`.
+                await self._check_class()
                 return None
             row, _ = self._type.decode(stored_key, data, await self._indexes.stored_fields(t))
             await self._indexes.write_row(t, encoded, None)
@@ -234,6 +234,11 @@ class AsyncCollection(Generic[Row]):
         rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
         return await rewrite.run(self._client, f"{self.name}/@rewrite/{name}".encode(), progress)
 
+    async def _check_class(self) -> None:
+        if not self._indexes.is_class_checked:
+            async with self._client.transaction() as t:  # In the program's one, these reads would cause conflicts.
+                await self._indexes.check_class(t)
+
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
 
@@ -263,6 +268,7 @@ class AsyncCollection(Generic[Row]):
         fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
         ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
+        await self._check_class()
         t = await self._reading_transaction(index)
         if index is not None and await self._reader.complete_index(t, index):
             t = await self._reading_transaction(index)
@@ -285,12 +291,10 @@ class AsyncCollection(Generic[Row]):
         if self._transaction is not None:
             async with self._transaction._exclusive:
                 await self._require_ready(self._transaction, () if index is None else (index,))
-            await self._indexes.schema(self._transaction)
+            await self._indexes.schema(self._transaction)  # It needs a snapshot from now on.
             return self._transaction
         while True:
             t = await self._reader.transaction()
-            if not self._indexes.is_key_checked:
-                await self._indexes.schema(t)
             if index is None or await self._indexes.is_ready(t, index):
                 return t
             await self.build_indexes()

@@ -22,8 +22,10 @@ from ostraka.client.collections.row_types import RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.errors import AlreadyExists, Refused
+from ostraka.model.declarations import is_model
 
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
+SAMPLE_ROWS: Final = 10  # Rows with which a program compares its class once.
 STEP_BYTES: Final = 256 << 10  # Such a transaction takes no further rows after this size.
 
 
@@ -53,7 +55,7 @@ class Indexes:
         self._name: Final = name
         self._type: Final = row_type
         self._key: Final = row_type.key
-        self.is_key_checked = False  # True once a stored schema has had the same key.
+        self.is_class_checked = False
         self._schema_key: Final = f"{name}/@schema".encode()
         self.declared: Final = declared
         self.row_prefix: Final = f"{name}/@row/".encode()
@@ -84,8 +86,15 @@ class Indexes:
                 f"the collection {self._name} has the key {_signature(schema.key)}, not {_signature(self._key)}: "
                 "to change it, copy the rows to a collection with another name"
             )
-        self.is_key_checked = data is not None
         return schema
+
+    async def check_class(self, t: AsyncTransaction) -> None:
+        """Raise Refused or ValueError if lookups would find nothing, because of a new type of key or serializer."""
+        await self.schema(t)
+        if is_model(self._type.row_class):
+            for pair in (await next_step(t, self.row_prefix, None, SAMPLE_ROWS))[0]:
+                self._type.check_form(pair.key, pair.value)
+        self.is_class_checked = True
 
     async def stored(self, t: AsyncTransaction, declared: IndexSchema) -> IndexSchema:
         """An index as the schema has it, or else as it is declared."""

@@ -99,12 +99,25 @@ class RowType(Generic[Row]):
             seen = self.with_defaults(data, indexed)
             row = self._codec.decode(seen)
             own = node_of(row).json
-            for name, field in self.searched.items():
-                if name in document and not _is_same(field.stored, document[name], own.get(name)):
-                    raise ValueError(f"the class stores {name} in another form: convert the rows with rewrite()")
+            self._require_same_form(document, own)
             computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
             completed = self._codec.completed(seen, computed)
             return (row, data) if completed == seen and not computed else (self._codec.decode(completed), completed)
+
+    def check_form(self, key: bytes, data: bytes) -> None:
+        """Raise ValueError if a row fits the class, but lookups would miss it."""
+        try:
+            own = node_of(self._codec.decode(data)).json
+        except ValueError:
+            return
+        with self._naming(key):
+            self._require_same_form(msgspec.json.decode(data), own)
+
+    def _require_same_form(self, stored: dict[str, Any], own: dict[str, Any]) -> None:
+        for name, field in self.searched.items():
+            if name in stored and not _is_same(field.stored, stored[name], own.get(name)):
+                advice = "copy the rows to a new collection" if field.stored in self.key else "call rewrite()"
+                raise ValueError(f"the class now stores {name} in another form: {advice}")
 
     def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
         """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""

@@ -94,10 +94,10 @@ class Codec:
         new = Node(self.decode(data), json)
         try:
             old = Node((reader or self).decode(stored), old_json)
-        except ValueError:  # A value that does not fit can be replaced. Only its own fields can be told apart.
+        except ValueError:  # A value that does not fit can be replaced.
             if not (new.fields and isinstance(old_json, dict)):
                 return data
-            old = Node(new.value, old_json | dict.fromkeys(json))
+            old = Node(new.value, _only_records(old_json, new))
         if plain.encode(old.value) == stored:
             return data
         unknown = list(unknown_fields(old, new, is_converted=reader is not None))
@@ -114,9 +114,11 @@ class Codec:
         before = self._uncorrected(new.json)
         for target, members in unknown:
             target.update(members)
-        with suppress(ValueError):
+        try:
             if not any(differences(before, self._uncorrected(new.json), self._types)):
                 return True
+        except ValueError as error:
+            raise ValueError(f"its class forbids a stored field, which would be lost: allow it ({error})") from None
         for target, members in unknown:
             for key in members:
                 del target[key]
@@ -216,6 +218,13 @@ def _unvalidated(part: Node, types: Types) -> Any:
         with suppress(TypeError, ValueError):
             return Codec(kind).decode(data)
     return part.value
+
+
+def _only_records(stored: Any, new: Node) -> Any:
+    """Stored JSON that can't be decoded, without its lists and dicts: their items can't be recognized."""
+    if not (new.fields and isinstance(stored, dict)):
+        return None
+    return stored | {part.slot: _only_records(stored.get(part.slot), part) for part in new.parts.values()}
 
 
 def _is_flat_within(old: Any, new: dict[str, Any]) -> bool:

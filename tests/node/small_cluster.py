@@ -13,6 +13,7 @@ from ostraka.database.machine import Database
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.model.requests import Members, Request
+from ostraka.node.admission.gate import PeerGate
 from ostraka.node.catalog.directory import CatalogDirectory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
@@ -85,6 +86,7 @@ class Network:
 
     def __init__(self, cluster, node):
         self.cluster, self.node, self.members, self.receiver = cluster, node, {}, None
+        self.gate, self.disk, self.will_redial = None, cluster.disks.get(node, 100 + node), False
 
     def start(self, receiver):
         self.receiver, self.connected = receiver, receiver._host.connected
@@ -96,11 +98,38 @@ class Network:
             return
         for other in self.cluster.networks.values():
             linked = other is not self and self.node in other.members and other.node in members
+            if other is not self and other.node not in self.connected and (linked or members.get(other.node)):
+                linked = self.greet(other) and other.greet(self) and linked
             for one, peer in ((self, other.node), (other, self.node)):
                 if linked and peer not in one.connected:
+                    one.gate.linked(peer, self.cluster.networks[peer].gate.greeting())
                     one.receiver.link_up(peer)
                 elif not linked and peer in one.connected:
                     one.receiver.link_down(peer)
+
+    def greet(self, other):
+        if objection := other.gate.objection(self.node, self.disk, self.gate.greeting()):
+            self.gate.refused(other.node, other.gate.greeting(), objection)
+            self.redial_later()
+            other.redial_later()
+        return not objection
+
+    def redial_later(self):
+        def redial():
+            self.will_redial = False
+            if self.cluster.networks.get(self.node) is self:
+                self.connect(self.members)
+
+        if not self.will_redial:
+            self.will_redial = True
+            self.cluster.loop.call_at(self.cluster.loop.time + SECOND // 2, redial)
+
+    def disconnect(self, peer):
+        if peer in self.connected:
+            self.receiver.link_down(peer)
+            self.cluster.networks[peer].receiver.link_down(self.node)
+        if peer in self.cluster.networks:
+            self.cluster.networks[peer].redial_later()
 
     def send(self, to, frame, channel=Channel.CONSENSUS):
         def arrive():
@@ -121,12 +150,13 @@ class Node:
     def __init__(self, cluster, number, disk, store, voters):
         self.number, self.disk, self.store = number, disk, store
         self.said, self.failures = [], []
+        network = Network(cluster, number)
         self.host = Host(
-            identity=Identity(7, number, 100 + number),
+            identity=Identity(7, number, network.disk),
             clock=cluster.loop,
             disk=disk,
             store=store,
-            network=Network(cluster, number),
+            network=network,
             dice=random.Random(f"{number} {cluster.loop.time}"),
             addresses={each: f"http://{each}" for each in (1, 2, 3)},
             upkeep=cluster.upkeep,
@@ -141,6 +171,7 @@ class Node:
         self.default = group
         self.keyspaces = Keyspaces(self.host, group, cluster.consensus, cluster.settings)
         self.buckets = Buckets(self.host, group, self.keyspaces, lambda: cluster.loop.time)
+        network.gate = PeerGate(self.host, group, f"n{number}", next(cluster.loop.count) + 1)
         self.host.start(CatalogDirectory(self.host, group, self.host.initial_addresses))
 
 
@@ -152,6 +183,7 @@ class Cluster:
         self.upkeep = FlushPolicy(**upkeep)
         self.networks, self.nodes, self.cut_off = {}, {}, {}
         self.data_nodes = set()
+        self.disks = {}  # The ids of disks, if they are not the first ones.
         for number in (1, 2, 3):
             self.start(number)
         self.until(lambda: self.leader(DEFAULT_GROUP))

@@ -413,7 +413,7 @@ def test_a_stream_that_requires_a_leader_ends_without_one(world):
     assert (stream.outcome.status, stream.outcome.message) == (Status.UNAVAILABLE, "etcdserver: no leader")
     late = Stream(world, hasleader="true")
     assert late.outcome is not None and late.outcome.message == "etcdserver: no leader"
-    assert world.watch.watchers.count == 0 and not world.member._leader_required
+    assert world.watch.watchers.count == 0 and not world.member._streams
 
 
 def test_a_learner_refuses_watches(world):

@@ -236,6 +236,7 @@ def cluster_findings(examined: Sequence[Examined], timeout: float) -> Iterator[F
             CLUSTER, f"the endpoints belong to different clusters ({shown})", "give only the endpoints of one cluster"
         )
         return
+    yield from clone_findings(examined, timeout)
     versions = sorted({software_release(each, timeout) for each in examined})
     if len(versions) > 1:
         yield Finding(CLUSTER, f"its members run {' and '.join(versions)}", "upgrade the older members")
@@ -256,6 +257,19 @@ def cluster_findings(examined: Sequence[Examined], timeout: float) -> Iterator[F
             what += f"; {needed} are needed, so there is no quorum"
         do = "start them with their data directories; if a disk is lost, remove the member, and add a new one"
         yield Finding(CLUSTER, what, do, is_monitored=True)
+
+
+def clone_findings(examined: Sequence[Examined], timeout: float) -> Iterator[Finding]:
+    """Two processes with the id of a cluster's only member. In a larger cluster, the other nodes notice that."""
+    alone = [each for each in examined if each.members is not None and len(each.members.members) == 1]
+    first: dict[str, tuple[str, str]] = {}  # For each id, an endpoint and the start of its process.
+    for each in alone if alone[1:] else ():
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            page = fetch(each.endpoint, "/metrics", timeout, each.tls)
+            node, start = (re.search(f"^{name}.*", page, re.MULTILINE) for name in ("etcd_server_id", "process_start"))
+            if node and start and first.setdefault(node[0], (each.endpoint, start[0]))[1] != start[0]:
+                what = f"{first[node[0]][0]} and {each.endpoint} are two databases with one id: one is a clone"
+                yield Finding(CLUSTER, what, "save a backup of each, and stop one of them", is_outage=True)
 
 
 def network_findings(list_nodes: Callable[[], list[NodeStatus]], access: Access) -> list[Finding]:

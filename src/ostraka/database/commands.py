@@ -642,6 +642,14 @@ class SetNodeState(Command, frozen=True, tag=92):
     active: Unsigned = 0  # The change is refused if fewer nodes are active, as after a concurrent drain.
 
 
+class SetForked(Command, frozen=True, tag=93):
+    """Record that a node has changes of the catalog that the members lack, or no longer. Since version 13."""
+
+    id: Unsigned
+    name: str
+    is_forked: bool
+
+
 class CreatePlacedKeyspace(Command, frozen=True, tag=100):
     """As `CreateKeyspace`, for a keyspace with this number of replicas. Since version 12, like the next five."""
 
@@ -1056,7 +1064,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
-_NodeCommand = AddNode | UpdateNode | SetNodeState
+_NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked
 _CheckCommand = SetAlarm | CompareStates | ReportHash
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire

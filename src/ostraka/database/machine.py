@@ -4,7 +4,8 @@ All state is in the table. An instance caches sessions, leases, users, the row `
 and loads them again when it is given another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
 `buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zp zq` to `placement`, `zn` to `nodes`, and `z zf zg zt` to
-`state`. Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, and `e x y` to `deletions`.
+`state`. Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, `e x y` to `deletions`, and
+`zd zi` to `lineage`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import msgspec
 from ostraka.database import commits, compaction, error_messages, lease, mvcc, results, txn
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
-from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
+from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
 from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.commands import (
@@ -112,6 +113,7 @@ from ostraka.database.commands import (
     ReserveKeys,
     SessionBegun,
     SetAlarm,
+    SetForked,
     SetFullNodes,
     SetNodeState,
     SetReplicas,
@@ -249,6 +251,7 @@ class Database:
             AddNode: partial(self._change_nodes, nodes.add),
             UpdateNode: partial(self._change_nodes, nodes.update),
             SetNodeState: partial(self._change_nodes, nodes.set_state),
+            SetForked: partial(self._change_nodes, lineage.set_forked),
             RegisterSession: self._register_session,
             ClusterVersion: self._cluster_version,
             MemberVersion: self._member_version,
@@ -323,6 +326,8 @@ class Database:
             self._origin, budget.awaited = batch.origin, awaited is None or len(replies) in awaited
             replies.append([self._execute_once(request) for request in requests])
         self._sessions.save()
+        if self._notices or self._members_changed:
+            lineage.extend(self._tracked, entry, self._notices)
         if self._application is not None:
             self._application.end_entry(entry.index, self._state.cluster_version)
         if self._state.sweep_from is not None:
@@ -713,7 +718,14 @@ class Database:
         return LeaseTimeLeft(self._state.revision, remaining, known.ttl, tuple(keys))
 
     def _publish(self, command: Publish) -> Reply:
-        return members.publish(self._tracked, command)
+        is_first = self._table.get(members.registration_key(command.member.id)) is None
+        reply = members.publish(self._tracked, command)
+        if self._begin_lineage() or is_first:
+            self._notices.append(command)
+        return reply
+
+    def _begin_lineage(self) -> bool:
+        return self._state.cluster_version >= VERSION_13 and lineage.begin(self._tracked)
 
     def _change_members(self, change: Callable[[TrackedTable, Any], Reply], command: Command) -> Reply:
         """Execute a command that changes members' addresses."""
@@ -886,6 +898,8 @@ class Database:
                 self._commands[Calls] = self._refuse_unknown
         if self._state.cluster_version < VERSION_12:
             self._commands |= dict.fromkeys(_SINCE_VERSION_12, self._refuse_unknown)
+        if self._state.cluster_version < VERSION_13:
+            self._commands[SetForked] = self._refuse_unknown
 
     def _refuse_unknown(self, command: Command) -> Reply:
         return error_messages.UNKNOWN_COMMAND
@@ -921,6 +935,8 @@ class Database:
     def _cluster_version(self, command: ClusterVersion) -> Reply:
         self._require_supported(command.version)
         self._state.cluster_version = max(self._state.cluster_version, command.version)
+        if self._begin_lineage():
+            self._notices.append(command)
         self._choose_handlers()
         return Done()
 

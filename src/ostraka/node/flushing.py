@@ -79,6 +79,10 @@ class Flusher:
             self._flushing = True
             self._host.attempt(partial(self.flush, self._end_regular_flush))
 
+    def flush_after_turn(self) -> None:
+        """Flush the tables as soon as no replica is in the middle of a change."""
+        self._host.clock.call_soon(partial(self._host.attempt, partial(self.flush, lambda: None)))
+
     def flush_soon(self) -> None:
         """Let the next round of maintenance flush the tables."""
         self._flushed_at = self._host.clock.now() - self._host.upkeep.flush_interval

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from ostraka.errors import StorageError
 from ostraka.model.ids import Dice, GroupId, NodeId
@@ -17,6 +17,14 @@ from ostraka.node.timeline import Timeline
 from ostraka.storage.disk import Disk
 from ostraka.storage.table.table import Store
 from ostraka.transport.network import Network
+
+
+class Problem(NamedTuple):
+    """A state that the operator should change, for `ostraka nodes` and `ostraka doctor`."""
+
+    what: str
+    advice: str
+    outage: bool = False
 
 
 class HostCore:
@@ -51,6 +59,9 @@ class HostCore:
         self.timeline: Final = Timeline()
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
+        self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.
+        self.suspension = ""  # The reason why sharded keyspaces and buckets are not served: see `admission.strangers`.
+        self.suspends_all = False  # True if that also holds for the default keyspace.
         self.started = self.stopped = False
         self.failed: StorageError | None = None
         self._on_failure: Final = on_failure
@@ -58,6 +69,22 @@ class HostCore:
     def runs(self, driver: Driver) -> bool:
         """False once this replica was deleted, also if the node has a new one of the same group."""
         return self.drivers.get(driver.id) is driver
+
+    def report(self, key: str, problem: Problem | None) -> None:
+        """Show a problem to the operator, in place of the last one with this key. None: there is none any more."""
+        if problem is None:
+            self.problems.pop(key, None)
+        elif problem != self.problems.get(key):
+            self.problems[key] = problem
+            self.say(f"{problem.what}: {problem.advice}")
+
+    def suspend(self, problem: Problem | None, is_total: bool) -> None:
+        """Refuse calls because of this problem. None: serve them again."""
+        if self.suspension and problem is None:
+            self.say("no other history puts this node's data in doubt any more: it serves again")
+        self.suspension = "" if problem is None else f"{problem.what}: {problem.advice}"
+        self.suspends_all = is_total
+        self.report("suspension", problem)
 
     def attempt(self, act: Callable[[], None]) -> None:
         """Call `act` unless the host has stopped. A failure of the disk stops this node."""

@@ -107,13 +107,14 @@ class Links:
         try:
             said = wire.decode_frame(frame)
             if isinstance(said, (wire.Calls, wire.Answers)):
-                self.calls.received(sender, said)
+                if not self._host.suspension:
+                    self.calls.received(sender, said)
                 return
             probation = None if isinstance(said, wire.Report) else self.directory.probation  # It affects no vote.
             if probation is not None and not self._ends_probation(probation, sender, said):
                 return
             driver = self._host.drivers.get(said.group)
-            if driver is None:
+            if driver is None or (self._host.suspension and said.group != DEFAULT_GROUP):
                 self._host.metrics.messages_discarded += 1
             elif isinstance(said, wire.ConsensusMessage):
                 if self._rollbacks.witness.admits(sender, said) or self._rollbacks.tolerates(sender):

@@ -27,3 +27,8 @@ TOO_MANY_REQUESTS: Final[Refusal] = (Status.RESOURCE_EXHAUSTED, "etcdserver: too
 NOT_FOR_LEARNERS: Final[Refusal] = (Status.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 NO_SPACE: Final[Refusal] = (error_messages.NO_SPACE.code, error_messages.NO_SPACE.message)
 TOO_LARGE: Final[Refusal] = (Status.INVALID_ARGUMENT, "etcdserver: request is too large")
+
+
+def suspended(reason: str) -> Refusal:
+    """The refusal by a node that has met another history. Another node may serve the call."""
+    return Status.UNAVAILABLE, f"ostraka: this node has suspended its service: {reason}"

@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import Protocol
 
 from ostraka.model.ids import Index, NodeId
+from ostraka.transport.wire import Greeting, Objection
 
 
 class Channel(IntEnum):
@@ -35,6 +36,22 @@ class Receiver(Protocol):
         """Other members have proven that another disk is registered for this one."""
 
 
+class Gate(Protocol):
+    """The node's part of the handshake. It comes first: a node of another history can't tell that one was removed."""
+
+    def greeting(self) -> Greeting:
+        """This node's own greeting."""
+
+    def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
+        """Check the greeting of a peer with the same id of the cluster."""
+
+    def refused(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
+        """The peer has refused this node, or belongs to another cluster."""
+
+    def linked(self, peer: NodeId, greeting: Greeting) -> None:
+        """Both nodes have accepted each other."""
+
+
 class Network(Protocol):
     """Carries frames between members. It may lose, delay, double and reorder them, but never alters them."""
 
@@ -49,6 +66,9 @@ class Network(Protocol):
         `configured` is the log index of this configuration. Members with a newer configuration are accepted, too,
         because they may have entries that this member lacks.
         """
+
+    def disconnect(self, peer: NodeId) -> None:
+        """End the connections to this peer. New ones need a new handshake."""
 
     def send(self, to: NodeId, frame: bytes, channel: Channel = Channel.CONSENSUS) -> None:
         """Send a frame. It is dropped if there is no connection, or if its queue is full."""

@@ -29,12 +29,12 @@ from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal
 from ostraka.transport.join_query import open_for_client
-from ostraka.transport.network import Channel, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
 from ostraka.transport.urls import server_name, with_tls
-from ostraka.transport.wire import Hello, Roster
+from ostraka.transport.wire import Greeting, Hello, Objection, Roster
 
 MAX_QUEUED_BYTES = 64 << 20  # Unsent bytes of one connection. Above this limit, frames are dropped.
 SMALL_PIECE_BYTES: Final = 4 << 10  # Smaller pieces are joined, since TLS encrypts and sends each one on its own.
@@ -85,6 +85,7 @@ class TcpNetwork:
         self.loop: Final = loop
         self.hello = msgspec.structs.replace(hello, redials=True)
         self.admit = admit
+        self.gate: Gate | None = None  # None before this node has a state.
         # True if a member was removed from the cluster permanently.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
         self.refusals: Refusals = TrustedRefusals()
@@ -153,6 +154,11 @@ class TcpNetwork:
             link.send(frame)
         else:
             self.traffic[to].send_failures += 1
+
+    def disconnect(self, peer: NodeId) -> None:
+        for link in [*self._links.values()]:
+            if link.peer == peer:
+                link.close()
 
     def reporting_peers(self) -> set[NodeId]:
         """The connected nodes that know `wire.Report`. It came with the same release as `Hello.redials`."""
@@ -553,12 +559,17 @@ class _Connection(asyncio.Protocol):
                 hello = wire.decode_refusal(frame)
             elif hello.channel == wire.FOR_CLIENT and not self.is_caller and not self._hello_accepted:
                 hello = wire.decode_client_hello(frame)
+            else:
+                hello = wire.decode_peer_hello(frame)
         except (msgspec.DecodeError, msgspec.ValidationError):
             return self._refuse("this is not an Ostraka peer port")
         if hello.channel == wire.NEWCOMER and not self.is_caller:
             return self._answer_newcomer(hello)
         if hello.member in self.network.members:
             self.name = self.network.members[hello.member] or f"member {hello.member:x}"
+        gate, greeting = self.network.gate, hello.greeting if isinstance(hello, wire.PeerHello) else None
+        if gate is not None and (objection := self._ask_gate(gate, hello, greeting)):
+            return self._refuse(wire.OBJECTIONS[objection], self._own_hello(objection))
         if hello.refusal:
             self._handle_refusal(hello)
             return False
@@ -585,8 +596,29 @@ class _Connection(asyncio.Protocol):
         self._mark_identified()
         self.established, self._established_at = True, self.network.loop.time()
         self.peer_redials = hello.redials
+        if gate is not None and greeting is not None:
+            gate.linked(self.peer, greeting)
         self.network.add_link(self)
         return not self.is_closed_here
+
+    def _ask_gate(self, gate: Gate, hello: Hello, greeting: Greeting | None) -> Objection:
+        """Show a hello to the gate, unless its certificate belongs to another node. Returns the gate's objection."""
+        network = self.network
+        if greeting is None or self._find_wrong_host_of(hello.member):
+            return Objection.NONE
+        if hello.cluster != network.hello.cluster:  # If it was called, it has taken the place of that node.
+            gate.refused(self.peer or hello.member, greeting, Objection.OTHER_CLUSTER)
+        elif isinstance(hello, wire.PeerHello) and hello.refusal:
+            gate.refused(hello.member, greeting, hello.objection)
+        elif not wire.find_mismatch(hello, network.hello):
+            return gate.objection(hello.member, hello.disk, greeting)
+        return Objection.NONE
+
+    def _own_hello(self, objection: Objection = Objection.NONE) -> Hello:
+        hello, gate = self.network.hello, self.network.gate
+        if gate is None:
+            return hello
+        return wire.PeerHello(**msgspec.structs.asdict(hello), greeting=gate.greeting(), objection=objection)
 
     def _pass_to_listener(self, hello: wire.ClientHello) -> bool:
         """Let the server for clients continue with this connection. Returns False."""
@@ -615,7 +647,10 @@ class _Connection(asyncio.Protocol):
             return f"{hello.member:x} is not a member of this cluster"
         if self.is_caller and hello.member != self.peer:
             return f"member {self.peer:x} was called, and {hello.member:x} answered: compare the peer URLs"
-        return self.find_wrong_host(self.network.members.get(hello.member) or self.network.data_node_url(hello.member))
+        return self._find_wrong_host_of(hello.member)
+
+    def _find_wrong_host_of(self, node: NodeId) -> str:
+        return self.find_wrong_host(self.network.members.get(node) or self.network.data_node_url(node))
 
     def find_wrong_host(self, url: str) -> str:
         """The reason why the certificate of a caller does not belong to the member at `url`; "" if it does."""
@@ -680,7 +715,7 @@ class _Connection(asyncio.Protocol):
         return False
 
     def _send_hello(self, refusal: str, hello: Hello | None = None) -> None:
-        hello = msgspec.structs.replace(hello or self.network.hello, channel=int(self.channel), refusal=refusal)
+        hello = msgspec.structs.replace(hello or self._own_hello(), channel=int(self.channel), refusal=refusal)
         self._write(wire.encode(hello))
 
     def _write(self, frame: bytes) -> None:

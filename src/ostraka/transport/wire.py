@@ -9,12 +9,14 @@ bytes.
 
 from __future__ import annotations
 
-from typing import Final
+from enum import IntEnum
+from typing import Annotated, Final
 
 import msgspec
 
 from ostraka.model.events import Message
-from ostraka.model.ids import Epoch, GroupId, Index, NodeId, Token
+from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId, Token
+from ostraka.model.lineage import Lineage
 from ostraka.model.requests import Request, SnapshotMeta
 
 OLDEST_VERSION: Final = 1
@@ -22,6 +24,7 @@ VERSION: Final = 1
 MAGIC: Final = "ostraka"
 MAX_FRAME: Final = 256 << 20  # Maximum size of a frame in bytes: more than all uncommitted requests together.
 NO_DATA: Final = "this member has no data yet"  # The refusal of a request for the `Roster`.
+MAX_NAME_LENGTH: Final = 200  # Maximum number of characters of the name in a `Greeting`.
 LENGTH_BYTES: Final = 4  # The size of the length before each frame.
 
 
@@ -41,6 +44,43 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     removed: bool = False  # With a refusal: the receiver was removed from the cluster permanently.
     disowned: bool = False  # With a refusal: another disk is registered for the receiver.
     redials: bool = False  # The sender calls at once after it has lost a connection. Earlier releases don't.
+
+
+class Greeting(msgspec.Struct, frozen=True, array_like=True):
+    """A node's history and process: see `node.admission`."""
+
+    name: Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
+    lineage: Lineage
+    is_registered: bool  # True if its own catalog names its disk.
+    leads: bool  # True if it leads the default group.
+    life: int  # Identifies the process.
+    age: Duration  # The time since the start of the process.
+
+
+class Objection(IntEnum):
+    """The reason why a `Greeting` is refused."""
+
+    NONE = 0
+    OTHER_CLUSTER = 1
+    FOREIGN = 2
+    FORKED = 3
+    PROBING = 4
+    CLONE = 5
+
+
+OBJECTIONS: Final = {
+    Objection.FOREIGN: "the two nodes come from different foundings, restores or recoveries: see docs/histories.md",
+    Objection.FORKED: "the histories of the two nodes have forked: see docs/histories.md",
+    Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
+    Objection.CLONE: "an older process runs with a copy of the same data directory",
+}
+
+
+class PeerHello(Hello, frozen=True):
+    """The hello for a link between two nodes. Earlier releases neither send nor read its further fields."""
+
+    greeting: Greeting | None = None
+    objection: Objection = Objection.NONE  # With a refusal.
 
 
 FOR_CLIENT: Final = 0xFE
@@ -212,6 +252,7 @@ class AskCatalog(Frame, frozen=True, gc=False, tag=30):
     version: Index  # The version that the data node has.
     token: Token  # Not 0: the member first executes `request`, or waits for a read index if there is none.
     request: Request | None
+    checked_life: int | None = None  # Any other process of the member sends all rows. None: there is no lineage.
 
 
 class RequestEnded(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -236,6 +277,15 @@ class CatalogRows(Frame, frozen=True, gc=False, tag=31):
     ended: RequestEnded | None
 
 
+class Probe(Frame, frozen=True, gc=False, tag=32):
+    """Asks a process if it still runs, since another one has called with its id: see `node.admission.clones`."""
+
+    group: GroupId  # The default group.
+    life: int
+    caller: int  # The life of the other process.
+    is_answer: bool = False
+
+
 AnyFrame = (
     ConsensusMessage
     | Calls
@@ -249,6 +299,7 @@ AnyFrame = (
     | DiskChecked
     | AskCatalog
     | CatalogRows
+    | Probe
     | Report
     | Witnessed
 )
@@ -261,6 +312,8 @@ decode_roster: Final = msgspec.msgpack.Decoder(Roster).decode
 decode_refusal: Final = msgspec.msgpack.Decoder(SignedRefusal).decode
 decode_client_hello: Final = msgspec.msgpack.Decoder(ClientHello).decode
 """Decodes a hello with the channel `FOR_CLIENT`. Raises `msgspec.DecodeError`."""
+decode_peer_hello: Final = msgspec.msgpack.Decoder(PeerHello).decode
+"""Decodes a hello for a link. Raises `msgspec.DecodeError`."""
 decode_hello: Final = msgspec.msgpack.Decoder(Hello).decode
 """Decodes a hello. Raises `msgspec.DecodeError`."""
 

@@ -363,7 +363,7 @@ def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
     cluster, send = Five().place(1), Network.send
 
     def send_nothing_to_2(network, to, frame, *channel):
-        if to != 2 or wire.decode_frame(frame).group != GROUP:
+        if to != 2 or getattr(wire.decode_frame(frame), "group", 0) != GROUP:
             send(network, to, frame, *channel)
 
     monkeypatch.setattr(Network, "send", send_nothing_to_2)

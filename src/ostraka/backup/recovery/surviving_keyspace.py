@@ -103,7 +103,7 @@ class SurvivingKeyspace:
         return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges).buckets)
 
     def _continue(self, group: GroupId) -> None:
-        survivors, placement = self._recovered.survivors, self._recovered.placements.groups.get(group)
+        survivors, placement = self._recovered.sources_of(group), self._recovered.placements.groups.get(group)
         found = [each.state_of(group) for each in survivors]
         readable = [(applied, table) for table, applied in found if table is not None]
         known, table = max(readable, key=lambda each: each[0].index if each[0] else 0)
@@ -139,7 +139,7 @@ class SurvivingKeyspace:
         keyspace, replication = self._keyspace, self._recovered.placements.keyspaces.get(self._keyspace.number)
         first_groups = replication.first_groups if replication else len(keyspace.data)
         with_group = replace(keyspace, data=(*keyspace.data, group))
-        return machines(with_group, first_revision(self._recovered.table, self.name), first_groups)[group](table)
+        return machines(with_group, first_revision(self._recovered.catalog, self.name), first_groups)[group](table)
 
     def _advance(self) -> None:
         """Take the ledger's clock as the revision if the data groups have all that was committed until then."""

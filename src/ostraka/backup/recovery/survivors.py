@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
 from itertools import chain, pairwise
@@ -17,21 +18,19 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ostraka.backup.new_directory import require_finished
+from ostraka.backup.recovery.histories import changes, continues, require_one_history
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restore import PartialCommits, raise_revision
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
+from ostraka.database.cluster import buckets, catalog, keyspaces
 from ostraka.database.cluster.alarms import Alarms
+from ostraka.database.cluster.placement import known as known_placements
 from ostraka.database.commands import (
-    Keyspace,
-    KnownBuckets,
     KnownMembers,
-    ListBuckets,
-    ListKeyspaces,
     ListMembers,
-    ListPlacements,
     ReadStatus,
 )
 from ostraka.database.deletions.steps import Deletions
@@ -42,7 +41,7 @@ from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.errors import ConfigurationError, Corruption, StorageError, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, ClusterTime, GroupId, Index, NodeId
 from ostraka.model.machine import Table
-from ostraka.model.placement import PlacedReplica, Placement, Placements
+from ostraka.model.placement import PlacedReplica, Placement
 from ostraka.model.requests import Members, SnapshotMeta, genesis
 from ostraka.node.snapshots.state_location import (
     APPLIED,
@@ -63,6 +62,7 @@ from ostraka.storage.table.damage import marked_damage
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+_ROWS_OF_THE_OLD_CLUSTER: Final = tuple(b"m n zb zd zi zk zn zp zq zr zs zt zv".split())  # See `database.machine`.
 _ERRORS_OF_THE_PROCESS: Final = errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM
 
 
@@ -151,7 +151,8 @@ def read_survivor(path: Path) -> Survivor:
         kept = {}
     damage += sorted({each.log_damage for each in kept.values() if each.log_damage})
     decode = record_decoder(engine.record)
-    runs = [[decode(payload) for group, payload, _ in run if group == DEFAULT_GROUP] for run in records]
+    own = [] if birth.machine else records  # A data node has no log of the default group.
+    runs = [[decode(payload) for group, payload, _ in run if group == DEFAULT_GROUP] for run in own]
     written = max((file.stat().st_mtime for file in log_directory(path).glob("wal-*")), default=0)
     survivor = Survivor(path, identity, birth, runs, damage, datetime.fromtimestamp(written, UTC), records)
     _open_table(survivor)
@@ -194,6 +195,15 @@ def _most_advanced_table(survivors: Sequence[Survivor]) -> tuple[Survivor, Table
     raise Corruption(f"{damage}. No survivor has a readable table: restore a backup with `ostraka snapshot restore`")
 
 
+def _readable_catalogs(survivors: Sequence[Survivor]) -> dict[Path, Table]:
+    found = {}
+    for each in survivors:
+        with suppress(StorageError):
+            if each.table is not None and catalog.rows(each.table):
+                found[each.path] = each.table
+    return found
+
+
 class Counts(NamedTuple):
     """Numbers of objects in the recovered state."""
 
@@ -211,13 +221,13 @@ class Recovered:
         self.survivors: Final = sorted(survivors, key=lambda each: each.identity.member)
         _require_one_cluster(self.survivors)
         members = [each for each in self.survivors if not each.is_data_node]
-        if not members:
-            raise ConfigurationError(
-                "these are data nodes, which lack the default keyspace: add the --data-dir of a member"
-            )
+        self.has_member: Final = bool(members)  # Data nodes alone have only sharded keyspaces and buckets.
+        members = members or self.survivors
         birth = members[0].birth
         voters = next((each.birth.voters for each in members if each.birth.voters), ())
         self.base, self.table = _most_advanced_table(members)
+        catalogs = _readable_catalogs(self.survivors)
+        require_one_history(catalogs)
         self.state: Final = self.base.applied or genesis(Members(voters))
         runs = [run for each in members for run in each.runs]
         self.log: Final[Continuation] = CONTINUE[birth.consensus.partition(":")[0]](self.state, runs)
@@ -233,11 +243,24 @@ class Recovered:
             self.database.apply(entry, self.table)
         self.known: Final[KnownMembers] = self.database.read(ListMembers(), self.table)
         self.revision: Final[int] = self.database.read(ReadStatus(), self.table).revision
-        self.keyspaces: Final[tuple[Keyspace, ...]] = self.database.read(ListKeyspaces(), self.table)
-        self.placements: Final[Placements] = self.database.read(ListPlacements(), self.table)
-        self.buckets: Final[KnownBuckets] = self.database.read(ListBuckets(), self.table)
         undamaged = {each.identity.member for each in self.survivors if self.is_intact(each)}
-        self.has_all_commits: Final = have_all_commits(birth.consensus, self.log.members, undamaged)
+        is_quorum = have_all_commits(birth.consensus, self.log.members, undamaged)
+        if is_quorum:  # Then the entries of the logs count as committed, so they must fit, too.
+            require_one_history(catalogs)
+        newer = [each for each in catalogs.values() if not continues(self.table, each)]
+        self.catalog: Final = max(newer, key=changes, default=self.table)  # A data node may know more than the members.
+        self.has_all_commits: Final = is_quorum and not newer
+        self.keyspaces: Final = keyspaces.known(self.catalog)
+        self.placements: Final = known_placements(self.catalog)
+        self.buckets: Final = buckets.known(self.catalog)
+
+    def sources_of(self, group: GroupId) -> list[Survivor]:
+        """The survivors whose replicas of a group count. An older copy of a node may have continued a removed one."""
+        placed = self.placements.groups.get(group)
+        if placed is None or placed.is_changing or self.catalog is self.table:
+            return self.survivors
+        holders = [each for each in self.survivors if each.identity.member in placed.nodes and each.table is not None]
+        return holders or self.survivors
 
     def is_intact(self, survivor: Survivor) -> bool:
         """True if this survivor still has all entries that it has acknowledged."""
@@ -284,7 +307,7 @@ class Recovered:
         part = PartialCommits(commit)
         others = self.table.scan(b"\x01", None)  # Other keys that begin with a zero byte belong to the node.
         for key, value in chain(self.table.scan(*OBJECT_ROWS), others):
-            if key.startswith((b"m", b"n", b"zb", b"zk", b"zn", b"zp", b"zq", b"zr", b"zs", b"zt", b"zv")):
+            if key.startswith(_ROWS_OF_THE_OLD_CLUSTER):
                 continue
             if key.startswith(b"l"):  # The owners can renew their leases only when the new cluster has started.
                 ttl = lease.decode(value).ttl

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from ostraka.database.cluster.lineage import forked_nodes
 from ostraka.database.cluster.members import MembershipStatus, known_members
 from ostraka.database.commands import AddNode, Code, Done, Failure, Node, NodeState, SetNodeState, UpdateNode
 from ostraka.database.digest import TrackedTable
@@ -41,6 +42,11 @@ def find(table: Table, node_id: NodeId) -> Node | None:
     return _members(table).get(node_id) if node is None or node.is_member else node
 
 
+def is_removed(table: Table, node_id: NodeId) -> bool:
+    node = find(table, node_id)
+    return node is not None and node.state is NodeState.REMOVED
+
+
 def add(table: TrackedTable, command: AddNode) -> Done | Failure:
     """Add a data node. Repeating the command has no further effect."""
     node = command.node
@@ -66,6 +72,8 @@ def update(table: TrackedTable, command: UpdateNode) -> Done | Failure:
 def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
     """Change a node's state. A removal is final."""
     node = find(table.table, command.id)
+    if node is None and command.state is NodeState.REMOVED:  # It may have joined in a lost part of the history.
+        node = forked_nodes(table.table).get(command.id)
     if node is None:
         return unknown(f"{command.id:x}")
     if node.state is command.state:

@@ -4,6 +4,9 @@ The engine asks one member, its *source*, for the changes of the catalog. It als
 that member. Each answer brings the catalog up to date, so all users of a `Group` work as they do on a member. If the
 source is silent, or knows no leader, the next voter takes its place.
 
+A member may have started from an older copy, and then uses its versions again. So the first answer of each of its
+processes has all rows, and counts only if they continue the lineage of the copy.
+
 Evidence: tests/node/test_data_nodes.py, tests/simulation/test_data_nodes.py.
 """
 
@@ -14,11 +17,11 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.cluster import catalog
+from ostraka.database.cluster import catalog, lineage
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record, Why
 from ostraka.model.engine import Consensus, Engine, Settings, Sign, Status
-from ostraka.model.ids import DEFAULT_GROUP, Dice, Epoch, Instant, NodeId, Token
+from ostraka.model.ids import DEFAULT_GROUP, Dice, Epoch, Index, Instant, NodeId, Token
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Members, Request, SnapshotMeta
 from ostraka.node.host import Host
@@ -36,6 +39,7 @@ class _Recovered(Record, frozen=True, tag=1):
 class _Pending(msgspec.Struct):
     request: Request | None  # None: a read index.
     deadline: Instant
+    version: Index  # That of the copy when the request began.
     is_sent: bool = False
 
 
@@ -55,6 +59,7 @@ class CatalogFollower:
         self._leader: NodeId = 0
         self._leader_until: Instant = 0
         self._pending: Final[dict[Token, _Pending]] = {}
+        self._checked: Final[dict[NodeId, int]] = {}  # For each member, the life whose history fits the copy.
         self._effects: list[Effect] = []
         self._saves = 0
         self._is_recovering = self._is_catching_up = False
@@ -91,15 +96,15 @@ class CatalogFollower:
         return ()
 
     def step(self, arrived: Sequence[events.Event], now: Instant) -> list[Effect]:
-        deadline = now + REQUEST_TIMEOUTS * self.settings.election_timeout
+        deadline, version = now + REQUEST_TIMEOUTS * self.settings.election_timeout, self._meta.index
         for event in arrived:
             match event:
                 case events.SaveFailed():
                     return []
                 case events.Propose(requests):
-                    self._pending.update({token: _Pending(request, deadline) for token, request in requests})
+                    self._pending.update({token: _Pending(request, deadline, version) for token, request in requests})
                 case events.Read(tokens):
-                    self._pending.update({token: _Pending(None, deadline) for token in tokens})
+                    self._pending.update({token: _Pending(None, deadline, version) for token in tokens})
                 case events.ChangeMembers(token) | events.TransferLeadership(token):
                     self._effects.append(effects.Rejected((token,), Why.NOT_A_MEMBER))
                 case events.LogLost():
@@ -150,12 +155,17 @@ class CatalogFollower:
         return next((each for each in in_turn if each in host.connected), in_turn[0])
 
     def _ask(self, member: NodeId, token: Token = 0, request: Request | None = None) -> None:
-        frame = AskCatalog(DEFAULT_GROUP, self._life, self._source_life, self._meta.index, token, request)
+        checked = self._checked.get(member, 0) if lineage.present(self.group.table).identity else None
+        frame = AskCatalog(DEFAULT_GROUP, self._life, self._source_life, self._meta.index, token, request, checked)
         self._host.network.send(member, encode(frame))
 
     def _received(self, member: NodeId, frame: CatalogRows) -> None:
         if frame.life != self._life:
             return  # An earlier process may have had a newer version, so this one would miss rows.
+        if self._checked.get(member) != frame.member_life and not self._check(member, frame):
+            if member == self.source:
+                self._source_life = self._source_until = 0
+            return
         if frame.meta.index > self._meta.index and frame.meta.members.voters:
             self._copy(frame)
             if frame.rows:
@@ -174,11 +184,33 @@ class CatalogFollower:
         if self._effects or self._pending:
             self._host.turns.schedule(self.group)
 
+    def _check(self, member: NodeId, frame: CatalogRows) -> bool:
+        """Handle an answer of a process whose history is not known yet. Returns False if it must be ignored."""
+        own = lineage.present(self.group.table)
+        if own.identity:
+            if not frame.is_whole or lineage.compare(frame.rows, own) is not lineage.Relation.CONTAINED:
+                return False
+            if self._proves_rollback(frame):  # No change of the lineage was lost, so the copy can follow.
+                self._epoch = self.group.flushed = 0
+            elif frame.meta.index < self._meta.index:
+                if frame.leader and not self._pending:
+                    self.group.read_index(lambda error: None)  # Its answer tells a lag from a rollback.
+                return True
+            self._copy(frame)
+        self._checked[member] = frame.member_life
+        return True
+
+    def _proves_rollback(self, frame: CatalogRows) -> bool:
+        """True if this answer is current, and yet older than the copy was before the request."""
+        ended = frame.ended
+        pending = None if ended is None or ended.reply is None else self._pending.get(ended.token)
+        return pending is not None and frame.meta.index < pending.version
+
     def _copy(self, frame: CatalogRows) -> None:
         group, self._meta = self.group, frame.meta
         rows = dict.fromkeys(catalog.rows(group.table)) | frame.rows if frame.is_whole else frame.rows
         changed = {key: row for key, row in rows.items() if group.table.get(key) != row}
-        if changed or frame.meta.members != group.meta.members:
+        if changed or frame.meta.members != group.meta.members or frame.meta.index < group.applied:
             group.copy_rows(frame.meta, changed)
         if not all(key.startswith(catalog.TOKEN_PREFIX) for key in changed):
             self._host.flusher.flush_soon()

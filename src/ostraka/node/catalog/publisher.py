@@ -1,7 +1,8 @@
 """A member's service for data nodes: it sends them the catalog, and passes their requests to the default group.
 
 The version of the catalog is the index of the last applied entry, so it means the same on all members. A member
-remembers the rows that have changed recently. A data node with an older version gets all rows.
+remembers the rows that have changed recently. A data node with an older version gets all rows. So does one that has not
+checked the history of this process yet.
 
 Evidence: tests/node/test_data_nodes.py.
 """
@@ -90,7 +91,7 @@ class CatalogPublisher:
 
     def _send(self, node: NodeId, ask: AskCatalog, ended: RequestEnded | None = None) -> None:
         self._note_changes()
-        group, is_whole = self._group, ask.version < self._oldest
+        group, is_whole = self._group, ask.version < self._oldest or ask.checked_life not in (None, self._life)
         recent = takewhile(lambda change: change[0] > ask.version, reversed(self._changes))
         rows = {key: self._rows.get(key) for key in (self._rows if is_whole else [key for _, key in recent])}
         leader = 0 if group.log_damage else group.leader

@@ -120,6 +120,8 @@ class BucketDriver(Driver):
         failed = self._host.failed
         if failed is not None:
             self._host.clock.call_soon(partial(answered, None, stopped_error(failed)))
+        elif self._host.suspension:
+            self._host.clock.call_soon(partial(answered, None, NotExecuted(self._host.suspension)))
         elif len(self._answers) >= MAX_PENDING_REQUESTS:
             reason = f"this member coordinates {MAX_PENDING_REQUESTS} requests for buckets already; nothing was done"
             self._host.clock.call_soon(partial(answered, None, Overloaded(f"{reason}; try again later")))
@@ -401,7 +403,7 @@ class Buckets:
             return
         self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
         ring, members = self.known().ring, self._group.meta.members
-        if ring is None or self.driver is None or not self._group.leader:
+        if ring is None or self.driver is None or not self._group.leader or self._host.suspension:
             return
         self._configure(self.driver)  # The cluster version may have changed.
         if self._group.role == "leader" and not self.session_key:  # The buckets are older than signed sessions.

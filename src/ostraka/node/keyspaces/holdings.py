@@ -3,11 +3,12 @@
 Only the catalog creates and deletes replicas, never a message of their group: a removed replica hears nothing from it.
 The node acts once that state is durable. But after the loss of its table, it goes through older states again. Then it
 must not open a replica whose votes it has forgotten. So the hard state has a *tombstone*: the version of the placements
-at the last deletion. Older states are ignored.
+at the last deletion. Older states are ignored. A removed replica also needs a proof: see `removed_replicas`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from ostraka.database.commands import (
@@ -52,19 +53,22 @@ class NodeHoldings:
     def is_outdated(self) -> bool:
         return self.placements.version < self._host.log.hard_states.tombstone
 
-    def differs_from(self, other: NodeHoldings) -> bool:
+    def differs_from(self, other: NodeHoldings, kept: Mapping[GroupId, GroupId]) -> bool:
         """True if the node has something to open or to delete, after it has followed the other state."""
         is_same = (self.numbers, self.replicas, self.deleted) == (other.numbers, other.replicas, other.deleted)
-        return not is_same or other.is_outdated or bool(self._ended_logs())
+        return not is_same or other.is_outdated or bool(self._ended_logs(kept))
 
     def has_removed(self, group: Group) -> bool:
         """True if this running replica is no longer one of its group."""
         return group.id in self.placements.groups and self.replicas.get(group.id) != group.ids.since
 
-    def delete_others(self) -> bool:
-        """Delete all removed replicas, and those of deleted keyspaces. Returns True if they had any rows."""
+    def delete_others(self, kept: Mapping[GroupId, GroupId]) -> bool:
+        """Delete the removed replicas, and those of deleted keyspaces. Returns True if they had any rows.
+
+        `kept`: the groups and log ids of the removed replicas that must stay.
+        """
         host = self._host
-        for ended in self._ended_logs():
+        for ended in self._ended_logs(kept):
             host.log.hard_states.keep_tombstone(self.placements.version)  # It is saved together with the next line.
             host.log.forget(ended)
         removed = [
@@ -72,10 +76,11 @@ class NodeHoldings:
             for group in self.placements.groups
             if group not in self.replicas or (group in host.groups and self.has_removed(host.groups[group]))
         ]
-        return sum(map(host.delete_group, (*self.deleted, *removed))) > 0
+        return sum(host.delete_group(group) for group in (*self.deleted, *removed) if group not in kept) > 0
 
-    def _ended_logs(self) -> list[GroupId]:
+    def _ended_logs(self, kept: Mapping[GroupId, GroupId]) -> list[GroupId]:
         """The log ids of the removed replicas that this node still has. A newer state may have added others."""
         others = self._host.log.log_ids() - {log_id(group, since) for group, since in self.replicas.items()}
+        others.difference_update(kept.values())
         placed, version = self.placements.groups, self.placements.version
         return [each for each in sorted(others) if each in placed or ADDED_LOGS < each <= ADDED_LOGS + version]

@@ -51,6 +51,7 @@ from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.holdings import NodeHoldings
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.keyspaces.removed_replicas import RemovedReplicas
 from ostraka.node.placement.placer import Placer
 from ostraka.sharding.commands import (
     KeyRange,
@@ -110,7 +111,9 @@ class Keyspaces:
         self._next_compaction: Timer | None = None
         self.placer: Final = Placer(host, group, settings.election_timeout)
         self._followed = NodeHoldings(host, group)  # The last durable catalog on which this node has acted.
+        self._removed: Final = RemovedReplicas(host, self.nodes_of, self._follow_again)
         if not self._followed.is_outdated:
+            self._removed.follow(self._followed)
             self._open_replicas(self._followed)
             host.clock.call_soon(partial(host.attempt, self._delete_replicas))
         self.placer.follow(self._followed.placements)
@@ -226,7 +229,7 @@ class Keyspaces:
         for keyspace in holdings.keyspaces:
             if keyspace.name in self._open:
                 self._open[keyspace.name].update(keyspace)
-        if not holdings.is_outdated and holdings.differs_from(self._followed):
+        if not holdings.is_outdated and holdings.differs_from(self._followed, self._removed.kept):
             self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, holdings)))
 
     def _forget_deleted(self) -> None:
@@ -242,6 +245,9 @@ class Keyspaces:
             self._open_replicas(holdings)
         self._follow_rows()
 
+    def _follow_again(self) -> None:
+        self._follow(self._followed)
+
     def _version(self) -> int:
         version: int = self._group.query(ReadStatus()).cluster_version
         return version
@@ -251,8 +257,9 @@ class Keyspaces:
         for keyspace in self.open():
             for group in [each for each in keyspace.groups.values() if self._followed.has_removed(each)]:
                 keyspace.remove_replica(group.id)
+        self._removed.follow(self._followed)
         # A compaction rewrites all files. So a draining node makes only one, after its last replica has left.
-        if self._followed.delete_others() and not self._followed.gives_away_more:
+        if self._followed.delete_others(self._removed.kept) and not self._followed.gives_away_more:
             self.compact()
 
     def compact(self) -> None:
@@ -283,7 +290,7 @@ class Keyspaces:
         replication = placements.keyspaces.get(keyspace.number)
         groups = {}
         for group, machine in machines(keyspace, first, replication.first_groups if replication else 0).items():
-            if group in holdings.replicas and group not in host.groups:
+            if group in holdings.replicas and group not in host.groups and group not in self._removed.kept:
                 founders = Members(placements.groups[group].founders if replication else keyspace.voters)
                 settings, since = self._group_settings(keyspace, group), holdings.replicas[group]
                 groups[group] = host.open_group(group, self._consensus, machine, founders, settings, since)

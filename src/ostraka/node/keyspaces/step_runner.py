@@ -9,11 +9,11 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from ostraka.errors import OstrakaError, OutcomeUnknown, TimedOut
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.clock import Clock
 from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
-from ostraka.node.keyspaces.routes import MUST_WAIT, Done, GroupRoute, Routes
+from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Done, GroupRoute, Routes
 from ostraka.sharding.commands import HasLocks, IsNewest, IsQueued, decode_reply, encode
 from ostraka.sharding.steps import (
     Applied,
@@ -58,6 +58,10 @@ class StepRunner:
 
         `abort` gets an unexpected error, and then the work ends with `OutcomeUnknown`. None: the error is raised.
         """
+        if self.host.suspension:  # Not at once, since feeds and waiters for locks would try again at once.
+            refused = partial(done, None, NotExecuted(self.host.suspension))
+            self.clock.call_at(self.clock.now() + ROUND_PAUSE, partial(self.host.attempt, refused))
+            return
         run = _Run(self, work, done, abort)
         self._running[run] = self.clock.now() + self._timeout
         if not self._alarm_is_set:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import Placement, ReplicaState
+from ostraka.node.host_core import Problem
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import obstacles
 from ostraka.node.placement.ring import dead_owners
@@ -21,12 +22,6 @@ _RESTORE: Final = (
     "save the remaining data with `ostraka recover` unless you have a backup, delete the keyspace with --force, and "
     "restore it"
 )
-
-
-class PlacementProblem(NamedTuple):
-    what: str
-    advice: str
-    outage: bool = False
 
 
 def state_of(view: NodeView) -> str:
@@ -54,7 +49,7 @@ def stuck_nodes(overview: Overview) -> dict[NodeId, str]:
     return obstacles(overview, [node for node, view in nodes if view.is_draining or state_of(view) == "full"])
 
 
-def problems(overview: Overview) -> Iterator[PlacementProblem]:
+def problems(overview: Overview) -> Iterator[Problem]:
     """All problems of the placement, the worst first."""
     groups = overview.placements.groups
     yield from _stranded(overview)
@@ -62,34 +57,34 @@ def problems(overview: Overview) -> Iterator[PlacementProblem]:
         return
     if overview.is_cut_off:
         advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
-        yield PlacementProblem("most nodes don't report to the answering member, so no replica is moved", advice)
+        yield Problem("most nodes don't report to the answering member, so no replica is moved", advice)
         return
     lost = [each for each in groups if _lacks_quorum(overview, groups[each])]
     if down := [each for each in lost if _absent(overview, [each])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {_RESTORE}"
-        yield PlacementProblem(f"there is no quorum in {_groups(down)}", advice, outage=True)
+        yield Problem(f"there is no quorum in {_groups(down)}", advice, outage=True)
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
         absent = _absent(overview, weak)
         advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
-        yield PlacementProblem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
+        yield Problem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
     if crowded := [each for each in groups if each not in lost and _depends_on_a_zone(overview, groups[each])]:
         advice = "wait until replicas have moved to the other zones, whose nodes must run and have room"
-        yield PlacementProblem(f"the loss of one zone would stop {_groups(crowded)}", advice)
+        yield Problem(f"the loss of one zone would stop {_groups(crowded)}", advice)
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
         advice = f"{_CHECK} {name}; if it never runs again, `ostraka bucket ring --drop {node:x}` restores them"
-        yield PlacementProblem(f"copies of buckets are missing, since {name} is dead", advice)
+        yield Problem(f"copies of buckets are missing, since {name} is dead", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
-        yield PlacementProblem(what, "start or add a node, or delete data or a keyspace")
+        yield Problem(what, "start or add a node, or delete data or a keyspace")
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
-        yield PlacementProblem(what, "check its disk, and that it reaches the peer URLs of all other nodes")
+        yield Problem(what, "check its disk, and that it reaches the peer URLs of all other nodes")
     if dead := [
         node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member
     ]:
         advice = "start them, or run `ostraka node remove` for each; until then, an upgrade can't end"
-        yield PlacementProblem(f"these data nodes are dead: {overview.names(dead)}", advice)
+        yield Problem(f"these data nodes are dead: {overview.names(dead)}", advice)
 
 
 def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
@@ -108,7 +103,7 @@ def _depends_on_a_zone(overview: Overview, placement: Placement) -> bool:
     return 2 * most >= len(nodes) > 2 * math.ceil(len(nodes) / max(len(zones), 1))
 
 
-def _stranded(overview: Overview) -> Iterator[PlacementProblem]:
+def _stranded(overview: Overview) -> Iterator[Problem]:
     """Keyspaces with a group whose undamaged replicas are no quorum. A damaged one may not know its configuration."""
     for keyspace in overview.placed_keyspaces:
         for group in keyspace.groups:
@@ -116,7 +111,7 @@ def _stranded(overview: Overview) -> Iterator[PlacementProblem]:
             damaged = set(overview.alive(nodes)).difference(overview.intact(group, nodes))
             if damaged and 2 * len(damaged) >= len(nodes) and not overview.alive([overview.usage_of(group).leader]):
                 what = f"the keyspace {keyspace.name} has too few replicas to repair the log of"
-                yield PlacementProblem(f"{what} {overview.names(damaged)}", _RESTORE, outage=True)
+                yield Problem(f"{what} {overview.names(damaged)}", _RESTORE, outage=True)
                 break
 
 

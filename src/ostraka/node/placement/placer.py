@@ -119,7 +119,7 @@ class Placer:
         host.clock.call_at(host.clock.now() + self._interval, partial(host.attempt, self._round))
         self.reports.send(self.placements)
         self._reconfigure()
-        if self._catalog.role == "leader" and not self._proposed:
+        if self._catalog.role == "leader" and not self._proposed and not host.suspension:
             self._plan(self.overview())
 
     def _plan(self, overview: Overview) -> None:

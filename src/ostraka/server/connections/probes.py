@@ -85,6 +85,8 @@ class Probes:
     def unready(self) -> str:
         """The reason why this member serves no clients now, where a restart would not help; "" if it serves them."""
         group = self.member.group
+        if self.member.host.suspends_all:
+            return f"ANOTHER HISTORY: {self.member.host.suspension}"
         if not group.log_damage:
             return self.member.unready
         waits = "" if group.leader else ", and waits until the others have a leader"

@@ -80,7 +80,7 @@ class Forwarder:
             self._unary(serve, call, message)
 
     def _unary(self, serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
-        if _needs_no_member(call):
+        if _needs_no_member(call) or self._member.host.suspends_all:
             serve(call, message)
         else:
             relay = self._relay(call)
@@ -89,7 +89,7 @@ class Forwarder:
             call.on_cancel = relay.on_cancel
 
     def _stream(self, serve: StreamHandler, call: ServerCall) -> Receiver:
-        return serve(call) if _needs_no_member(call) else self._relay(call)
+        return serve(call) if _needs_no_member(call) or self._member.host.suspends_all else self._relay(call)
 
     def _relay(self, call: ServerCall) -> _Relay:
         key = call.connection, call.client_address, self._target()  # The JSON gateway reuses its connections.

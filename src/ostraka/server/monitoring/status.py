@@ -22,6 +22,7 @@ def own_health(member: Member) -> Health:
         applied=group.applied,
         revision=status.revision,
         alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms})),
+        problems=tuple(member.host.problems.values()),
         replicas=len(replicas),
         leaderships=sum(each.role == "leader" for each in replicas),
         max_request_bytes=member.max_request_bytes,

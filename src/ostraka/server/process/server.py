@@ -44,6 +44,7 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, NodeId
 from ostraka.model.requests import Members as Configuration
+from ostraka.node.admission.gate import PeerGate
 from ostraka.node.catalog.directory import CatalogDirectory, Directory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
@@ -282,6 +283,7 @@ class Server:
             return (is_known and self._directory.address_of(node)) or ""
 
         network.data_node_url = data_node_url
+        network.gate = PeerGate(self.host, self.group, self.config.name, self._dice.getrandbits(63))
         if self.config.peer_tls_upgrade and self._follower is None:
             self.lifecycle.has_only_tls = network.has_only_tls
         network.has_data = lambda: self._directory.probation is None

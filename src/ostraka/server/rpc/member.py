@@ -21,7 +21,7 @@ from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
-from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal, suspended
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
     from ostraka.node.keyspaces.sharded import Keyspaces
     from ostraka.server.services.cluster.snapshot import StartBackup
+
+_DIAGNOSTIC_SERVICES: Final = "/grpc.", "/ostraka.v1.Monitoring/"
 
 
 class ServedBy(Enum):
@@ -107,7 +109,7 @@ class Member:
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
-        self._leader_required: Final[dict[Call, Callable[[Refusal], None]]] = {}
+        self._streams: Final[dict[Call, Callable[[Refusal], None]]] = {}  # See `require_leader`.
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
         self.large_requests: Final = LargeRequests(self)
 
@@ -157,12 +159,20 @@ class Member:
     @property
     def admits_all(self) -> bool:
         """True if `admission_refusal` refuses no call now, as usual."""
-        return self.group.leader != 0 and not self.group.log_damage and not self.is_learner
+        return self.group.leader != 0 and not self.group.log_damage and not self.is_learner and not self.host.suspension
+
+    def suspension_refusal(self, head: RequestHead) -> Refusal | None:
+        """The refusal of a call whose data another history puts in doubt, or None."""
+        host = self.host
+        if not host.suspension or head.path.startswith(_DIAGNOSTIC_SERVICES):
+            return None
+        is_sharded = self.keyspaces is not None and self.keyspaces.get(head.metadata.get(KEYSPACE, "")) is not None
+        return suspended(host.suspension) if host.suspends_all or is_sharded else None
 
     def admission_refusal(self, head: RequestHead, served_by: ServedBy) -> Refusal | None:
         """The reason why this member does not serve a call now, or None."""
-        if served_by is ServedBy.ALL:
-            return None
+        if (refusal := self.suspension_refusal(head)) is not None or served_by is ServedBy.ALL:
+            return refusal
         if self.group.log_damage and served_by is not ServedBy.RECOVERING:
             return LOG_RECOVERY
         if served_by is ServedBy.VOTERS and self.is_learner:
@@ -180,16 +190,15 @@ class Member:
         return self.has_leader or (may_serve and self.host.clock.now() < keyspace.led_until)
 
     def require_leader(self, call: Call, end: Callable[[Refusal], None]) -> None:
-        """Call `end` if the stream requires a leader, and none was known for `leader_timeout`.
+        """Call `end` if the stream requires a leader, and none was known for `leader_timeout`, or on a suspension.
 
         Call `forget_stream` when the stream ends.
         """
-        if call.head.metadata.get("hasleader") == "true":
-            self._leader_required[call] = end
+        self._streams[call] = end
 
     def forget_stream(self, call: Call) -> None:
         """Stop watching for the leader on behalf of this stream, which has ended."""
-        self._leader_required.pop(call, None)
+        self._streams.pop(call, None)
 
     def size_in_use(self) -> int:
         """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
@@ -292,9 +301,12 @@ class Member:
         if self.group.leader:
             self._leader_seen_at = now
         self.has_leader = now - self._leader_seen_at < self.leader_timeout
-        if not self.has_leader:
-            for call, end in list(self._leader_required.items()):
-                if not self._has_own_leader(call.head):
+        if not self.has_leader or self.host.suspension:
+            for call, end in list(self._streams.items()):
+                lacks_leader = not self.has_leader and call.head.metadata.get("hasleader") == "true"
+                if (refusal := self.suspension_refusal(call.head)) is not None:
+                    call.attempt(end, refusal)
+                elif lacks_leader and not self._has_own_leader(call.head):
                     call.attempt(end, NO_LEADER)
         if self.keyspaces is not None and now - self._leader_seen_at > self.leader_timeout // 2:
             for keyspace in self.keyspaces.open():

@@ -150,6 +150,8 @@ class Pipeline:
         """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""
         is_current, pauses = False, 0
         while not rpc.call.over:
+            if (refusal := self._member.suspension_refusal(rpc.call.head)) is not None:
+                return refusal
             refusal = self._refusal(rpc, message, is_current)
             if is_behind(rpc):
                 yield from catch_up(rpc)

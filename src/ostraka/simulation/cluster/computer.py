@@ -8,7 +8,8 @@ process may crash before any effect.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final, Protocol
 
@@ -182,6 +183,14 @@ class Computer:
                 self.world.note(f"n{self.node} dies before: {name}")
                 self.world.counts["a death during a turn"] += 1
                 raise Crashed
+
+    @contextmanager
+    def without_crash(self) -> Iterator[None]:
+        """Postpone a planned crash while code of the process runs outside its own turn."""
+        planned = self.effects_until_crash, self.crash_after_effect
+        self.effects_until_crash, self.crash_after_effect = 0, ""
+        yield
+        self.effects_until_crash, self.crash_after_effect = planned
 
     def after(self, delay: Duration, callback: Callable[[], None]) -> None:
         """Run the callback in a turn of the running process, after `delay` or a little later."""

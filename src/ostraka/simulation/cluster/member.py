@@ -16,6 +16,7 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members
+from ostraka.node.admission.gate import PeerGate
 from ostraka.node.catalog.directory import CatalogDirectory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
@@ -128,6 +129,7 @@ class SimulatedMember:
         self.buckets: Buckets | None = None
         self.empty_disk_group: Group | None = None  # Set instead of `group` while a process runs with an empty disk.
         self.removed = False  # True: the member has learned that it was removed. It never starts again.
+        self.may_meet_strangers = False  # True if an operator may have begun another history.
         self.version = COMMAND_VERSION  # The command version that the member's program supports.
         self._world: Final = world
         self._config: Final = config
@@ -210,6 +212,8 @@ class SimulatedMember:
             computer.count("a torn tail cut")
         if group.byzantine:
             endpoint.refusals = SignedRefusals(group)
+        if self.node > 0 or not group.byzantine:  # A traitor's twin hides that it is a clone.
+            endpoint.gate = PeerGate(host, group, birth.name, self.node)  # No link outlives its process here.
         endpoint.was_removed = partial(was_removed, host, group)
         endpoint.disk_conflict = partial(disk_conflict, host, group)
         if self.is_member:
@@ -291,7 +295,10 @@ class SimulatedMember:
             self._world.data_nodes.applied(self.group)
 
     def _turned(self) -> None:
-        """Check that a member with an empty disk takes no part in the consensus."""
+        """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
+        if self.host is not None and not self.may_meet_strangers:
+            alarm = self.host.suspension or self.host.problems.get("strangers")
+            assert not alarm, f"n{self.node} raises a false alarm: {alarm}"
         if self.group is not None:
             self._world.judge.after_turn(self.node, self.group)
         elif self.empty_disk_group is not None:

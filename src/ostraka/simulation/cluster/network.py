@@ -19,7 +19,7 @@ from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
-from ostraka.transport.network import Channel, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.wire import refusal_statement
 
 Link = tuple[NodeId, NodeId]
@@ -27,6 +27,7 @@ Link = tuple[NodeId, NodeId]
 
 
 MAX_REPLAY_DELAY: Final[Duration] = 2 * SECOND  # Maximum time after which an old frame arrives again.
+REDIAL_DELAY: Final[Duration] = 200 * MILLISECOND  # The time from a refused handshake to the next one.
 
 
 def _always() -> bool:
@@ -160,6 +161,8 @@ class SimulatedNetwork:
         node, peer = (self._endpoints.get(end) for end in link)
         if node is None or peer is None or link in self._cut:
             return
+        if (peer.id in node.addresses or node.id in peer.addresses) and not self._pass_gates(node, peer):
+            return
         if peer.was_removed(node.id):
             if (peer.node, node.node) not in self._cut and peer.id in node.peers:
                 delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay)
@@ -172,12 +175,32 @@ class SimulatedNetwork:
             elif not reason and not node.refusal_of(peer):
                 self._notify(link, up=True)
 
+    def _pass_gates(self, one: Endpoint, other: Endpoint) -> bool:
+        """Exchange the greetings of two processes, unless they have accepted each other. True if they have."""
+        if other not in one.handshakes:
+            if {(one.node, other.node), (other.node, one.node)} <= self._cut:
+                return True  # They can't meet, and the cut loses their frames.
+            one.handshakes[other] = other.handshakes[one] = False  # A gate may send a frame meanwhile.
+            if one.shake_hands(other):
+                one.handshakes[other] = other.handshakes[one] = True
+            else:
+                self._world.at(self._world.now + REDIAL_DELAY, partial(self.repeat_handshake, one, other))
+        return one.handshakes[other]
+
+    def repeat_handshake(self, one: Endpoint, other: Endpoint) -> None:
+        """Break the connection of two processes, and let them greet each other again."""
+        was_linked = one.handshakes.pop(other, False)
+        other.handshakes.pop(one, None)
+        if all(self._endpoints.get(each.node) is each for each in (one, other)):
+            for link in ((one.node, other.node), (other.node, one.node)):
+                self.break_link(link, noticed=was_linked)
+
     def _may_connect(self, one: Endpoint, other: Endpoint) -> bool:
         """True if both processes accept the connection, and one of them knows the other's address."""
         return one.admits(other) and other.admits(one) and (other.id in one.addresses or one.id in other.addresses)
 
     def _accept_each_other(self, one: Endpoint, other: Endpoint) -> bool:
-        if not self._may_connect(one, other):
+        if not self._may_connect(one, other) or not self._pass_gates(one, other):
             return False
         return not (one.refusal_of(other) or other.refusal_of(one))
 
@@ -305,6 +328,8 @@ class Endpoint:
         self.refusals: Refusals = TrustedRefusals()
         self.disk_conflict: Callable[[NodeId, int], str] = lambda node, disk: ""
         self.accepted: Final[set[Endpoint]] = set()  # Peers whose disks have been checked.
+        self.gate: Gate | None = None
+        self.handshakes: Final[dict[Endpoint, bool]] = {}  # True for the processes that have passed both gates.
         self._receiver: Receiver | None = None
         self._configured: Index = 0
 
@@ -321,6 +346,25 @@ class Endpoint:
         former = former - {node for node in self.addresses - called if node in DATA_NODE_IDS}  # Links on demand.
         self._configured = configured
         self._network.update_links(self, former)
+
+    def disconnect(self, peer: NodeId) -> None:
+        self._computer.effect("disconnect")
+        for other in [each for each in self.handshakes if each.id == peer]:
+            self._network.repeat_handshake(self, other)
+
+    def shake_hands(self, other: Endpoint) -> bool:
+        """Let the gates of both processes check each other's greetings. Returns True if both accept."""
+        if self.gate is None or other.gate is None:
+            return True
+        sides = (self, self.gate, other, other.gate), (other, other.gate, self, self.gate)
+        with self._computer.without_crash(), other._computer.without_crash():
+            for own, gate, peer, peer_gate in sides:
+                if objection := gate.objection(peer.id, peer.disk, peer_gate.greeting()):
+                    peer_gate.refused(own.id, gate.greeting(), objection)
+                    return False
+            for _, gate, peer, peer_gate in sides:
+                gate.linked(peer.id, peer_gate.greeting())
+        return True
 
     def admits(self, other: Endpoint) -> bool:
         """True if this process accepts connections of the other one.

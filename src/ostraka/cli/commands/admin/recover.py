@@ -20,7 +20,7 @@ from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import nodes
 from ostraka.database.commands import NodeState
-from ostraka.errors import OstrakaError, StorageError
+from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.server.process.config import ServerConfig, parse_cluster
 from ostraka.server.process.restore import continue_cluster
@@ -41,6 +41,8 @@ def recover(arguments: Sequence[str]) -> int:
     try:
         survivors = [read_survivor(path) for path in options.directories]
         recovered = Recovered(survivors)
+        if not recovered.has_member:
+            return _save_without_members(recovered, options)
         print("\n".join(_report(recovered, options.save_keyspaces is not None)))
         left_out = (recovered.keyspaces or recovered.buckets.buckets) and options.save_keyspaces is None
         if options.data_dir is not None and left_out and not options.without_keyspaces:
@@ -88,11 +90,25 @@ def recover(arguments: Sequence[str]) -> int:
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
         print("Then add the other members with `ostraka member add`.")
     print("Never start the members of the old cluster again.")
-    known = [each for each in nodes.known(recovered.table) if each.state is not NodeState.REMOVED]
+    known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
     if data_nodes := sorted(each.name for each in known if not each.is_member):
         print(f"Stop the old data nodes, too: {printable(', '.join(data_nodes))}.")
-        print("They accept writes that the new cluster never gets. Let them join it with empty directories.")
+        print("Until they meet the new cluster, they accept writes. Let them join it with empty directories.")
     return DONE
+
+
+def _save_without_members(recovered: Recovered, options: argparse.Namespace) -> int:
+    """Save the keyspaces and buckets of data nodes. Returns the exit code. Raises OstrakaError, OSError."""
+    if options.save_keyspaces is None or options.data_dir is not None:
+        raise ConfigurationError(
+            "these are data nodes, which lack the default keyspace: add the --data-dir of a member, or only save their "
+            "sharded keyspaces and buckets, with --save-keyspaces and without --data-dir"
+        )
+    print("These are data nodes, so only sharded keyspaces and buckets are saved.")
+    options.save_keyspaces.mkdir(parents=True, exist_ok=True)
+    are_whole = _save_keyspaces(recovered, options.save_keyspaces)
+    _save_buckets(recovered, options.save_keyspaces)
+    return DONE if are_whole else NOT_DONE
 
 
 def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
@@ -100,7 +116,7 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
 
     Returns False if the survivors have no replica of some group.
     """
-    are_whole, names = True, {node.id: node.name for node in nodes.known(recovered.table)}
+    are_whole, names = True, {node.id: node.name for node in nodes.known(recovered.catalog)}
     for each in recovered.keyspaces:
         keyspace = SurvivingKeyspace(recovered, each)
         for group in sorted(keyspace.lost_groups):
@@ -255,6 +271,8 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     yield "\nACKNOWLEDGED WRITES MAY BE MISSING, and so may leases, sessions and users:"
     for first, last in recovered.log.lost:
         yield f"- Entries {first} to {last} are lost. The entries after them were executed without them."
+    if recovered.catalog is not recovered.table:
+        yield "- Data nodes know later changes than these members. Their list of keyspaces and buckets is used."
     if any(each.log_damage for each in recovered.survivors):
         yield "- Damaged parts of a log may have had entries that no other log has."
     if missing:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.database.cluster import nodes
+from ostraka.database.cluster import lineage, nodes
 from ostraka.database.cluster.placement import replica_counts
 from ostraka.database.commands import (
     VERSION_12,
@@ -20,6 +20,7 @@ from ostraka.database.commands import (
 )
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import Placements, ReplicaState
+from ostraka.node.host_core import Problem
 from ostraka.node.placement.findings import missing_replicas, problems, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.server.rpc.calls import Rpc
@@ -53,9 +54,18 @@ class NodesService:
         response = etcd.NodeListResponse(
             nodes=_nodes(overview, Counter(each.leader for each in groups)),
             groups=groups,
-            findings=[each._asdict() for each in problems(overview)],
+            findings=[each._asdict() for each in self._problems(overview)],
         )
         return self.member.packer.header(0) + bytes(response.SerializeToString())
+
+    def _problems(self, overview: Overview) -> Iterator[Problem]:
+        """The problems that nodes report, and those of the placement, unless they only follow from a suspension."""
+        member = self.member
+        others = [member.records.of[node].health for node in overview.nodes if node != member.id]
+        reported = [Problem(*each) for health in others if health is not None for each in health.problems]
+        yield from dict.fromkeys([*member.host.problems.values(), *reported])
+        if not member.host.suspension:
+            yield from problems(overview)
 
     def drain(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Begin or cancel the draining of a node."""
@@ -71,14 +81,15 @@ class NodesService:
         if further := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
             return refusal(f"its further processes would end with it: first remove {overview.names(further)}")
         can_go = node.id not in overview.ring.holders and _can_go(overview, node)
-        can_go = can_go or node.state is NodeState.REMOVED
+        can_go = can_go or node.state is NodeState.REMOVED or node.id in lineage.forked_nodes(self.member.group.table)
         return (yield from self._set_state(node, NodeState.REMOVED if can_go else NodeState.DRAINING))
 
     def _find(self, rpc: Rpc, name: str) -> Steps[Node]:
         """The node with this id or name. A removed one counts only if no other has its name."""
         yield from read_index_for_root(rpc)
         require_placement(self.member)
-        known: tuple[Node, ...] = self.member.read(ListNodes())
+        listed: dict[NodeId, Node] = {each.id: each for each in self.member.read(ListNodes())}
+        known = (lineage.forked_nodes(self.member.group.table) | listed).values()
         found = [each for each in known if f"{each.id:x}" == name] or [
             each for each in known if each.name == name != ""
         ]

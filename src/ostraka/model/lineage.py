@@ -1,0 +1,13 @@
+"""The lineage of a catalog. Unlike a log index or a version, it is never used again after a restore."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Identifies the history of a catalog up to one change. Before command version 13, all fields are 0."""
+
+    identity: int = 0  # Random for each founding, restore and recovery.
+    changes: int = 0  # The number of changes so far.
+    hash: int = 0  # A hash of all these changes.

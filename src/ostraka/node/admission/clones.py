@@ -1,0 +1,98 @@
+"""Detection of clones: two processes run with copies of one data directory, and could vote twice.
+
+A new process that calls while its node still has a link may simply have been restarted. So it has to wait while the
+linked process is probed. An answer proves that both run. Then the younger one stops: all peers agree on which that is,
+and it lacks the writes since the copy was made.
+
+Evidence: tests/node/test_histories.py, tests/server/test_histories.py.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, Instant, NodeId
+from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
+from ostraka.transport.wire import Greeting, Objection, Probe, encode
+
+PROBE_TIMEOUT: Final[Duration] = 2 * SECOND
+"""The time without an answer after which the new process replaces the linked one."""
+REPORT_TIME: Final[Duration] = 300 * SECOND
+"""The time for which a clone is reported after its last call. A supervisor may start it again."""
+
+_ADVICE: Final = "keep the original running, and add the copy as a new node, with its own name, URLs and directory"
+
+
+class _Linked(msgspec.Struct):
+    life: int
+    started_at: Instant  # By this node's clock.
+    probed_at: dict[int, Instant] = {}  # The unanswered probes, by the life of the process that waits.
+    clone: int = 0  # The last process during whose life this one has answered.
+
+
+class Clones:
+    """Admits one process of each node."""
+
+    def __init__(self, host: Host, life: int, byzantine: bool) -> None:
+        self.life: Final = life
+        self._host: Final = host
+        self._byzantine: Final = byzantine
+        self._started_at: Final = host.clock.now()
+        self._linked: Final[dict[NodeId, _Linked]] = {}
+        self._reported_until: Final[dict[NodeId, Instant]] = {}
+        host.links.handlers[Probe] = self._received
+
+    def age(self) -> Duration:
+        return self._host.clock.now() - self._started_at
+
+    def linked(self, peer: NodeId, greeting: Greeting) -> None:
+        if peer not in self._linked or self._linked[peer].life != greeting.life:
+            self._linked[peer] = _Linked(greeting.life, self._host.clock.now() - greeting.age)
+
+    def objection(self, peer: NodeId, greeting: Greeting) -> Objection:
+        host, linked, now = self._host, self._linked.get(peer), self._host.clock.now()
+        if linked is None or peer not in host.connected or linked.life == greeting.life:
+            return Objection.NONE
+        if now - greeting.age < linked.started_at:
+            return Objection.NONE  # The clone was here first. It loses its link, and is probed when it calls again.
+        if linked.clone == greeting.life:
+            self._report(peer, greeting.name)
+            return Objection.CLONE
+        if now >= linked.probed_at.setdefault(greeting.life, now) + PROBE_TIMEOUT:
+            return Objection.NONE
+        host.network.send(peer, encode(Probe(DEFAULT_GROUP, linked.life, greeting.life)))
+        return Objection.PROBING
+
+    def give_way(self, witness: str) -> None:
+        """Stop, since a peer has a link to an older process of this node. Don't if that peer may lie."""
+        if not self._byzantine:
+            self._host.links.disowned(
+                f"this process is a clone: {witness} is connected to an older one with a copy of the same data "
+                f"directory; {_ADVICE}"
+            )
+
+    def _received(self, peer: NodeId, probe: Probe) -> None:
+        linked = self._linked.get(peer)
+        if not probe.is_answer and probe.life == self.life:
+            self._host.network.send(peer, encode(msgspec.structs.replace(probe, is_answer=True)))
+        elif probe.is_answer and linked is not None and linked.life == probe.life:
+            linked.clone = probe.caller
+            linked.probed_at.clear()
+
+    def _report(self, peer: NodeId, name: str) -> None:
+        is_new, self._reported_until[peer] = peer not in self._reported_until, self._host.clock.now() + REPORT_TIME
+        what = f"a clone of {name} was refused: two processes have run with copies of its data directory"
+        self._host.report(f"clone {peer}", Problem(what, _ADVICE))
+        if is_new:
+            self._end_report(peer)
+
+    def _end_report(self, peer: NodeId) -> None:
+        if self._host.clock.now() < self._reported_until[peer]:
+            self._host.clock.call_at(self._reported_until[peer], partial(self._end_report, peer))
+        else:
+            del self._reported_until[peer]
+            self._host.report(f"clone {peer}", None)

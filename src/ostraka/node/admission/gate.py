@@ -1,0 +1,128 @@
+"""The node's part of the handshake: it compares its history with that of each peer.
+
+The node with more changes can check the other one's hash at once. The node with fewer changes usually just lags, so it
+admits the peer, and asks for a read index. After that it has all changes that were ever committed in its own history.
+If it still lacks the peer's, the members have lost them. No timeout takes part, so no delay raises a false alarm.
+
+Evidence: tests/node/test_histories.py. Design: docs/decisions/0040-a-cluster-knows-its-history.md.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from ostraka.database.cluster import lineage, nodes
+from ostraka.database.cluster.lineage import Relation
+from ostraka.database.commands import ClusterVersion, Publish
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.ids import NodeId
+from ostraka.model.lineage import Lineage
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
+from ostraka.node.admission.clones import Clones
+from ostraka.node.admission.strangers import Strangers
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.transport.wire import MAX_NAME_LENGTH, Greeting, Objection
+
+
+class PeerGate:
+    """Decides which peers get a link. Implements `transport.network.Gate`."""
+
+    def __init__(self, host: Host, catalog: Group, name: str, life: int) -> None:
+        """Call this before `host.start`. `life` tells this process from all others of its node. Raises StorageError."""
+        self._host: Final = host
+        self._catalog: Final = catalog
+        self._name: Final = name[:MAX_NAME_LENGTH]
+        self._strangers: Final = Strangers(host, catalog)
+        self._clones: Final = Clones(host, life, catalog.byzantine)
+        self._lineage = lineage.present(catalog.table)
+        self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
+        self._ahead: Final[dict[NodeId, Greeting]] = {}  # The peers that wait for a read index.
+        self._lost: Final[dict[NodeId, Lineage]] = {}  # The peers that were still ahead after it.
+        self._is_reading = False
+        catalog.notice_observers.append(self._applied)
+        catalog.on_installed.append(self._read_catalog)
+
+    def greeting(self) -> Greeting:
+        clones, leads = self._clones, self._catalog.role == "leader"
+        return Greeting(self._name, self._lineage, self._is_registered, leads, clones.life, clones.age())
+
+    def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
+        if self._host.stopped:
+            return Objection.NONE
+        try:
+            return self._compare(peer, disk, greeting) or self._clones.objection(peer, greeting)
+        except StorageError as failure:
+            self._host.fail(failure)
+            return Objection.NONE
+
+    def refused(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
+        if objection is Objection.CLONE:
+            self._clones.give_way(greeting.name)
+        elif objection in (Objection.FORKED, Objection.FOREIGN, Objection.OTHER_CLUSTER):
+            self._strangers.add(peer, greeting, objection)
+
+    def linked(self, peer: NodeId, greeting: Greeting) -> None:
+        self._strangers.forget(peer)
+        self._clones.linked(peer, greeting)
+
+    def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
+        registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
+        # A history has one disk for each node. This rule also serves catalogs without a lineage, as those of PBFT.
+        if relation is Relation.FOREIGN or (greeting.is_registered and registered not in (0, disk)):
+            objection = Objection.FOREIGN
+        elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):
+            objection = Objection.FORKED if self._lineage.identity or registered else Objection.FOREIGN
+        else:
+            if relation is Relation.AHEAD and not self._catalog.byzantine:
+                self._ahead[peer] = greeting
+                self._read_index()
+            return Objection.NONE
+        self._strangers.add(peer, greeting, objection)
+        return objection
+
+    def _disk_of(self, node: NodeId) -> int:
+        found = nodes.find(self._catalog.table, node)
+        return 0 if found is None else found.disk
+
+    def _read_index(self) -> None:
+        if self._ahead and not self._is_reading:
+            self._is_reading = True
+            self._catalog.read_index(partial(self._on_read_index, dict(self._ahead)))
+
+    def _on_read_index(self, asked: dict[NodeId, Greeting], error: OstrakaError | None) -> None:
+        """`asked`: the greetings from before the request. A later one may rightly be newer than the answer."""
+        host, self._is_reading = self._host, False
+        if host.stopped:
+            return
+        for peer, greeting in asked.items() if error is None else ():
+            if peer in self._ahead and self._ahead[peer].lineage == greeting.lineage:
+                self._conclude(peer)
+        if self._ahead:
+            host.clock.call_at(host.clock.now() + self._catalog.engine.settings.heartbeat, self._read_index)
+
+    def _conclude(self, peer: NodeId) -> None:
+        """Cut the link to a peer that was ahead, unless the catalog now has its changes."""
+        greeting = self._ahead.pop(peer)
+        if lineage.compare(self._catalog.table, greeting.lineage) is not Relation.CONTAINED:
+            self._lost[peer] = greeting.lineage
+            self._compare(peer, self._disk_of(peer), greeting)
+            self._host.network.disconnect(peer)  # The next handshake tells it the reason.
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        # A restarted member applies its log only when a leader tells it to. So only the table can protect it from a
+        # leader of another history, whose entries have the same indexes and terms.
+        if any(isinstance(each, Publish | ClusterVersion) for each in outcome.notices):
+            self._host.flusher.flush_after_turn()
+        self._read_catalog()
+
+    def _read_catalog(self) -> None:
+        own, before = self._host.identity, self._lineage
+        self._is_registered = self._is_registered or self._disk_of(own.member) == own.disk
+        self._lineage = lineage.present(self._catalog.table)
+        if self._lineage != before:
+            self._host.flusher.flush_soon()
+            for peer in [peer for peer, each in self._ahead.items() if each.lineage.changes <= self._lineage.changes]:
+                self._conclude(peer)

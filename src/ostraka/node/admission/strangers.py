@@ -1,0 +1,182 @@
+"""Strangers: nodes of another history. A node reports them, and suspends its service as far as they put it in doubt.
+
+| the stranger | this node refuses | until |
+|---|---|---|
+| has taken a member's place, and no leader is left | all calls | a leader of its own history answers |
+| leads a cluster in which this node has taken a member's place | all calls | it stops calling |
+| has forked from this history | sharded keyspaces and buckets | it is removed, or fits again |
+| any other | nothing | |
+
+Evidence: tests/node/test_histories.py, tests/server/test_histories.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Final, NamedTuple
+
+from ostraka.database.cluster import lineage, nodes
+from ostraka.database.commands import SetForked, encode
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import SECOND, Duration, Instant, NodeId
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Request
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
+from ostraka.transport.wire import Greeting, Objection
+
+STRANGER_TIMEOUT: Final[Duration] = 10 * SECOND
+"""The time without a handshake after which a stranger counts as stopped."""
+MAX_NAMED: Final = 8  # Maximum number of names in a message.
+
+_ORPHANED_KEY: Final = b"orphaned"  # A row among the descriptors, so that a restart does not end the suspension.
+_SAVE: Final = "`ostraka recover --save-keyspaces` (docs/histories.md)"
+_ORPHANED: Final = Problem(
+    "the members have another history than this node, since they were restored, recovered or started empty",
+    f"give the members their latest data directories, or stop this node, and save its data with {_SAVE}",
+    outage=True,
+)
+
+
+class _Stranger(NamedTuple):
+    name: str
+    objection: Objection
+    is_rival: bool  # True if it has led a cluster that expects another disk at this node's place.
+    met_at: Instant
+
+
+class Strangers:
+    """The strangers that this node has met, and the forked nodes in its catalog."""
+
+    def __init__(self, host: Host, catalog: Group) -> None:
+        self._host: Final = host
+        self._catalog: Final = catalog
+        self._met: dict[NodeId, _Stranger] = {}
+        self._is_orphaned = host.descriptors.get(_ORPHANED_KEY) is not None
+        self._is_busy = False  # True during a request to the default group.
+        self._has_timer = False
+        catalog.notice_observers.append(self._applied)
+        catalog.on_installed.append(self._update)
+        self._update()
+
+    def add(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
+        if self._catalog.byzantine:  # The peer may lie. So it must count for no more than a member that is down.
+            objection = Objection.OTHER_CLUSTER
+        known = self._met.get(peer)
+        is_rival = objection is Objection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
+        is_rival = (is_rival and peer not in self._host.links.directory.removed) or bool(known and known.is_rival)
+        if known or len(self._met) < nodes.MAX_NODES:
+            self._met[peer] = _Stranger(greeting.name, objection, is_rival, self._host.clock.now())
+            self._host.attempt(self._update)
+
+    def forget(self, peer: NodeId) -> None:
+        if self._met.pop(peer, None):
+            self._host.attempt(self._update)
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        if outcome.members_changed:
+            self._update()
+
+    def _update(self) -> None:
+        host, forked = self._host, self._forked()
+        if not self._is_orphaned and self._has_lost_members():
+            self._set_orphaned(True)
+        rivals = [each.name for each in self._met.values() if each.is_rival]
+        others = [each.name for peer, each in self._met.items() if peer not in forked]
+        total = _ORPHANED if self._is_orphaned else _replaced(rivals) if rivals else None
+        host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
+        host.report("strangers", _refused(others) if others and total is None else None)
+        if (self._met or host.suspension) and not self._has_timer:
+            self._has_timer = True
+            when = host.clock.now() + self._catalog.engine.settings.heartbeat
+            host.clock.call_at(when, partial(host.attempt, self._tick))
+
+    def _forked(self) -> dict[NodeId, str]:
+        """The names of the forked nodes that were not removed."""
+        table = self._catalog.table
+        names = {peer: each.name for peer, each in self._met.items() if each.objection is Objection.FORKED}
+        names |= {each.id: each.name for each in lineage.forked_nodes(table).values()}
+        return {peer: name for peer, name in names.items() if not nodes.is_removed(table, peer)}
+
+    def _has_lost_members(self) -> bool:
+        """True if a stranger has a voter's place, and the other voters that can be reached could elect no leader."""
+        host, catalog, voters = self._host, self._catalog, set(self._catalog.meta.members.voters)
+        if voters.isdisjoint(self._met) or catalog.byzantine or nodes.find(catalog.table, host.identity.member) is None:
+            return False  # The last case: a founder without data has other flags than the rest.
+        reached = voters.intersection({host.identity.member, *host.connected}).difference(self._met)
+        return catalog.leader not in reached and 2 * len(reached) <= len(voters)
+
+    def _set_orphaned(self, is_orphaned: bool) -> None:
+        self._is_orphaned, descriptors = is_orphaned, self._host.descriptors
+        if is_orphaned:
+            descriptors.put(_ORPHANED_KEY, b"")
+        else:
+            descriptors.delete(_ORPHANED_KEY)
+        descriptors.commit()
+        self._host.flusher.flush_after_turn()
+
+    def _tick(self) -> None:
+        self._has_timer, oldest = False, self._host.clock.now() - STRANGER_TIMEOUT
+        self._met = {peer: each for peer, each in self._met.items() if each.met_at > oldest}
+        self._update()
+        if self._is_busy or not self._catalog.leader:
+            return
+        if self._is_orphaned:
+            self._is_busy = True
+            self._catalog.read_index(self._on_read_index)
+        elif (command := self._next_command()) is not None:
+            self._is_busy = True
+            self._catalog.propose(Request(encode(command)), self._on_reply)
+
+    def _next_command(self) -> SetForked | None:
+        """Record each fork in the catalog, so that all nodes know it, also after the forked node has stopped."""
+        table, own = self._catalog.table, self._host.identity.member
+        if not lineage.present(table).identity:  # The command version is too low.
+            return None
+        recorded = lineage.forked_nodes(table)
+        if own in recorded:  # This node could get that row only with a disk that fits.
+            return SetForked(own, "", False)
+        return next((SetForked(*each, True) for each in self._forked().items() if each[0] not in recorded), None)
+
+    def _on_read_index(self, error: OstrakaError | None) -> None:
+        self._is_busy = False
+        if error is None:
+            self._set_orphaned(False)
+            self._update()
+
+    def _on_reply(self, reply: bytes | None, error: OstrakaError | None) -> None:
+        self._is_busy = False  # After an error, the next tick tries again.
+
+
+def _fork(names: Iterable[str]) -> Problem:
+    return Problem(
+        f"the members lack a part of the history of {_listed(names)}, as after a start from older copies, so sharded "
+        "keyspaces and buckets are not served",
+        f"give the members their latest data directories; if these are lost, stop all nodes, and run {_SAVE}; or give "
+        "up the data of each of those nodes with `ostraka node remove`",
+        outage=True,
+    )
+
+
+def _replaced(names: Iterable[str]) -> Problem:
+    return Problem(
+        f"this member has begun another history at the place of a member of a running cluster, led by {_listed(names)}",
+        "stop it, and give it back its data directory; if that is lost, remove the member there, and add it again with "
+        "a new directory (docs/histories.md)",
+        outage=True,
+    )
+
+
+def _refused(names: Iterable[str]) -> Problem:
+    return Problem(
+        f"these nodes have another history than this cluster, and are refused: {_listed(names)}",
+        f"stop them, save the data that you need with {_SAVE}, and add them again with new directories",
+    )
+
+
+def _listed(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    rest = f" and {len(ordered) - MAX_NAMED} more" if ordered[MAX_NAMED:] else ""
+    return ", ".join(ordered[:MAX_NAMED]) + rest

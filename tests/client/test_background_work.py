@@ -31,7 +31,7 @@ from ostraka.errors import (
 from ostraka.recipes import AsyncElection, AsyncQueue, Saga, base, blocking, locks, saga_worker
 from ostraka.recipes import saga as sagas
 
-from .test_recipe_limits import Outage, full, require_empty, taken
+from .test_recipe_limits import Outage, full, require_empty, sharing, taken
 from .test_recipes import keys, until
 from .test_saga import Crash, saga_of
 
@@ -156,12 +156,12 @@ async def test_a_waiting_worker_wakes_for_the_earliest_delay(endpoint):
 
 
 async def test_a_bad_item_that_can_not_move_waits_too(endpoint):
-    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "q", retry_delay=100) as queue:
+    async with AsyncClient([endpoint]) as client, sharing(client, retry_delay=100) as queue:
         await queue.put("bad")
         async with full(client):
             await fail(queue)
             await require_empty(queue)
-            async with AsyncQueue(client, "q", retry_delay=0.01) as quick:
+            async with sharing(client, retry_delay=0.01) as quick:
                 assert (await fail(quick)).value == (await fail(quick)).value
 
 

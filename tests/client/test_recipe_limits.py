@@ -12,7 +12,16 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, locks
 from ostraka.client.kv import TXN
 from ostraka.client.lease import KEEP_ALIVE, REVOKE
-from ostraka.errors import LeaseExists, Lost, NotExecuted, OutcomeUnknown, Overloaded, TooLarge, Unavailable
+from ostraka.errors import (
+    LeaseExists,
+    Lost,
+    NotExecuted,
+    OutcomeUnknown,
+    Overloaded,
+    PermissionDenied,
+    TooLarge,
+    Unavailable,
+)
 from ostraka.recipes import (
     AsyncBarrier,
     AsyncConfiguration,
@@ -132,8 +141,62 @@ async def full(client):
         await client.call(ALARM, etcd.AlarmRequest(action="DEACTIVATE", memberID=member.id, alarm="NOSPACE"))
 
 
+def sharing(client, **options):
+    return AsyncQueue(client, "jobs", share_when_full=True, **options)
+
+
+async def test_only_the_oldest_worker_takes_items_of_a_full_database(endpoint):
+    async with AsyncClient([endpoint]) as client:
+        oldest, younger, new = (AsyncQueue(client, "jobs") for _ in range(3))
+        for value in "abc":
+            await new.put(value)
+        for each in (oldest, younger):
+            await (await taken(each)).done()
+        async with oldest, younger, new, full(client):
+            first = await taken(oldest)
+            await asyncio.gather(require_empty(younger), require_empty(new))
+            await oldest.close()
+            second = await taken(younger)
+            assert first.lost.is_set() and second.value == first.value and second.token > first.token
+
+
+@pytest.mark.parametrize("delay", [0, 1e-6])
+async def test_many_workers_need_few_calls_for_an_item(endpoint, delay):
+    """A dead worker has left its announcement. One worker needs 4 calls for an item, and 16 racing ones need 24."""
+    values, calls = [], []
+
+    async def work():
+        async with AsyncQueue(client, "jobs") as jobs:
+            for _ in range(8):
+                async with jobs.take() as item:
+                    values.append(int(item.value))
+
+    async with AsyncClient([endpoint]) as client:
+        await client.put("__jobs/taking/dead")
+        await asyncio.gather(*(AsyncQueue(client, "jobs").put(str(number), delay=delay) for number in range(128)))
+        client._calls.on_attempt = lambda *attempt: calls.append
+        await asyncio.gather(*(work() for _ in range(16)))
+    assert sorted(values) == [*range(128)] and len(calls) < 8 * 128
+
+
+async def test_a_take_waits_through_an_outage(endpoint, caplog):
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs:
+        waiting = asyncio.create_task(taken(jobs))
+        await until(lambda: keys(client, "__jobs/waiting/"))
+        await client.call(REVOKE, etcd.LeaseRevokeRequest(ID=jobs._worker._own_lease.id))
+        outage = Outage(client)
+        jobs._worker.lost.set("it was not renewed")
+        await until(lambda: waiting.done() or "and waits: there is an outage" in caplog.text)
+        outage.end()
+        await jobs.put("a")
+        assert (await waiting).value == b"a"
+        Outage(client, error=PermissionDenied)
+        with pytest.raises(PermissionDenied):
+            await taken(jobs)
+
+
 async def test_a_queue_can_be_emptied_while_the_database_is_full(endpoint):
-    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs, AsyncQueue(client, "jobs") as new:
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs, sharing(client) as new:
         for value in "abc":
             await jobs.put(value)
         reserved = await taken(jobs)
@@ -390,7 +453,7 @@ async def test_a_closed_barrier_is_not_called_not_executed(endpoint):
 
 @pytest.mark.parametrize("is_done", [False, True])
 async def test_an_item_of_a_full_database_is_lost_when_another_worker_finishes_or_reserves_it(endpoint, is_done):
-    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs, AsyncQueue(client, "jobs") as new:
+    async with AsyncClient([endpoint]) as client, sharing(client) as jobs, sharing(client) as new:
         await jobs.put("a")
         async with full(client):
             mine = await taken(jobs)

@@ -63,6 +63,11 @@ async def await_user(work: Awaitable[Answer]) -> Answer:
         raise RuntimeError("the function has awaited a cancelled task or future") from error
 
 
+def may_pass(error: OstrakaError) -> bool:
+    """True if work in the background should begin again after this error."""
+    return is_temporary(error) or isinstance(error, Lost | LeaseNotFound | OutcomeUnknown)
+
+
 async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]) -> Answer | None:
     """Repeat an attempt after each error that may pass, without a time limit. None: the client was closed."""
     try:
@@ -70,8 +75,7 @@ async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]
             try:
                 return await attempt()
             except OstrakaError as error:
-                may_pass = is_temporary(error) or isinstance(error, Lost | LeaseNotFound | OutcomeUnknown)
-                if not may_pass and not calls.endpoints.closed:
+                if not may_pass(error) and not calls.endpoints.closed:
                     raise
                 await asyncio.sleep(RESTART_PAUSE)
                 if not calls.endpoints.closed:

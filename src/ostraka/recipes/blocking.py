@@ -164,10 +164,17 @@ class Queue(BlockingContext[queue.AsyncQueue]):
         timeout: float | None = WAIT_TIMEOUT,
         attempts: int | None = 10,
         retry_delay: float = 1.0,
+        share_when_full: bool = False,
     ) -> None:
         """See `AsyncQueue`."""
         wrapped = queue.AsyncQueue(
-            inner_client(client, self), name, ttl=ttl, timeout=timeout, attempts=attempts, retry_delay=retry_delay
+            inner_client(client, self),
+            name,
+            ttl=ttl,
+            timeout=timeout,
+            attempts=attempts,
+            retry_delay=retry_delay,
+            share_when_full=share_when_full,
         )
         super().__init__(wrapped, client._thread)
 

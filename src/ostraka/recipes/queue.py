@@ -5,8 +5,8 @@ transaction with the results. Each worker has a key with a lease. If that key di
 the items back to their places. After an error, an item moves to the delayed items, or to the failed ones.
 
 Two kinds of items can't be moved, and stay in the queue while a worker has them. If the item is too large for the
-transaction, the worker claims it with a key that has its lease. If the database is full, it writes nothing, so other
-workers may take the same item. Only the first `done` succeeds.
+transaction, the worker claims it with a key that has its lease. If the database is full, it can write nothing, so only
+the oldest living worker takes items.
 
 Follows:  `recipe.Queue` of etcd's Go client, with the same keys, so that Go programs can add and take items. In Go, an
           item is lost if its worker dies.
@@ -44,9 +44,8 @@ from ostraka.client.locks import (
     wait_for_event,
 )
 from ostraka.client.operations import Key, Operation, ValueData, as_bytes
-from ostraka.client.results import RangeResult
 from ostraka.errors import Compacted, Interrupted, Lost, NoSpace, NotOwner, OstrakaError
-from ostraka.recipes.base import MAX_DELAY, WAIT_TIMEOUT, backoff, commit, error_text, log
+from ostraka.recipes.base import MAX_DELAY, WAIT_TIMEOUT, backoff, commit, error_text, log, may_pass
 from ostraka.recipes.clients import async_client, own_transaction
 from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, failures_of, is_item, name_of
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
@@ -87,12 +86,14 @@ class AsyncQueue:
         timeout: float | None = WAIT_TIMEOUT,
         attempts: int | None = 10,
         retry_delay: float = 1.0,
+        share_when_full: bool = False,
     ) -> None:
         """`ttl`: seconds after the death of a worker until its items return.
 
         `timeout`: maximum seconds to wait for an item; None: no limit.
         `attempts`: an item moves to the `failed` items after this number of failures; None: never.
         `retry_delay`: seconds for which an item waits after its first error. It doubles up to five minutes.
+        `share_when_full`: take items from a full database even if another worker may have them, too.
         """
         if (attempts is not None and attempts < 1) or not 0 <= retry_delay <= MAX_DELAY:
             raise ValueError(f"attempts must be 1 or more, and retry_delay from 0 to {MAX_DELAY:,} seconds")
@@ -100,6 +101,7 @@ class AsyncQueue:
         self._keys: Final = QueueKeys(self.name)
         self._attempts: Final = attempts
         self._retry_delay: Final = retry_delay
+        self._shares_when_full: Final = share_when_full
         self._client: Final = async_client(client, self)
         self._ttl: Final = ttl
         self._timeout: Final = timeout
@@ -191,23 +193,38 @@ class AsyncQueue:
         return AsyncItem(self)
 
     async def _take(self) -> TakenItem:
-        """Wait for an item, and take it."""
-        closings = self._closings
+        """Wait for an item, also through outages, and take it."""
+        closings, reported, calls = self._closings, None, self._client._calls
+        _ = calls.loop  # Raises NotExecuted in another event loop, which is no outage.
         async with self._taking:
             while closings == self._closings:
                 try:
-                    if self._worker is None or self._worker.lost.is_set():
-                        await self._stop_worker()
-                        self._worker = await self._start_worker(closings)
-                        continue
-                    return await self._worker.take()
+                    if (taken := await self._try_to_take(closings)) is not None:
+                        return taken
                 except Lost:  # This worker has lost its lease, and begins again.
                     continue
-                except NoSpace:
-                    if (taken := await self._take_unclaimed()) is not None:
-                        return taken
-                await asyncio.sleep(FULL_PAUSE)
+                except OstrakaError as error:
+                    if not may_pass(error) or calls.endpoints.closed:
+                        raise
+                    if type(error) is not reported:
+                        reported = type(error)
+                        log.warning("a worker of %r can take no item, and waits: %s", self.name, error)
+                    await asyncio.sleep(FULL_PAUSE)
         raise NotOwner(f"the queue {self.name!r} was closed")
+
+    async def _try_to_take(self, closings: int) -> TakenItem | None:
+        """Wait for an item until the first error. None: the queue was closed."""
+        try:
+            if self._worker is None or self._worker.lost.is_set():
+                await self._stop_worker()
+                self._worker = await self._start_worker(closings)
+            return None if self._worker is None else await self._worker.take()
+        except NoSpace:
+            worker = self._worker
+            may_take = self._shares_when_full or (worker is not None and await worker.is_oldest())
+            if may_take and (taken := await self._take_unclaimed(worker)) is not None:
+                return taken
+            raise
 
     async def _start_worker(self, closings: int) -> QueueWorker | None:
         """A new worker. None: the queue was closed meanwhile."""
@@ -218,17 +235,13 @@ class AsyncQueue:
         await worker.stop()
         return None
 
-    async def _take_unclaimed(self) -> TakenItem | None:
+    async def _take_unclaimed(self, worker: QueueWorker | None) -> TakenItem | None:
         """Take the first item without a write. None: there is none."""
-
-        async def read(query: Get) -> RangeResult:
-            return await self._client.range(query.key, query.end, limit=query.limit)
-
-        search = ItemSearch(read, self._keys, self._unclaimed)
+        search = ItemSearch(self._client._calls, self._keys, self._unclaimed)
         while (pair := await search.next()) is not None:
             if await self._client.get(self._keys.claim(pair.key)) is None:
-                log.warning("the database is full, so other workers of %r may take the same item", self.name)
-                self._unclaimed[pair.key] = taken = TakenItem(None, pair, b"", search.revision)
+                log.warning("the database is full, so an item of %r is taken without a reservation", self.name)
+                self._unclaimed[pair.key] = taken = TakenItem(worker, pair, b"", search.revision)
                 self._client._calls.in_background(self._watch_unclaimed(taken))
                 return taken
         return None

@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Container
+from functools import partial
 from typing import Final
 
 from ostraka.client import Get, KeyValue
+from ostraka.client.connections.calls import UNCOUNTED, Calls
+from ostraka.client.kv import RANGE
 from ostraka.client.locks import (
     LEASE_ID,
     is_key_of,
 )
 from ostraka.client.operations import prefix_end
-from ostraka.client.results import RangeResult
+from ostraka.client.results import RangeResult, range_result
 from ostraka.recipes.base import seconds_until, time_after
 
-_NAME: Final = re.compile(rb"((\d{1,20})-[0-9a-f]{8}|\d{19})(?:\.(\d{1,20}))?")  # In our format or in Go's.
+_NAME: Final = re.compile(rb"(\d{1,20}-[0-9a-f]{8}|\d{19})(\.\d{1,20})?")  # In our format or in Go's.
 
 
 class QueueKeys:
@@ -36,6 +39,7 @@ class QueueKeys:
         self.errors: Final = own + b"/errors/"
         self.workers: Final = own + b"/workers"
         self.waiting: Final = own + b"/waiting"
+        self.taking: Final = own + b"/taking/"
 
     def new(self, delay: float = 0.0, failures: int = 0) -> bytes:
         """A key at the end of the queue, or for the end of this delay in seconds."""
@@ -45,6 +49,10 @@ class QueueKeys:
     def claim(self, item: bytes) -> bytes:
         """The key that exists while a worker has an item that is too large to move."""
         return self.claims + name_of(item)
+
+    def is_due(self, key: bytes) -> bool:
+        """True for the key of an item that is ready, or whose delay has ended."""
+        return is_item(self.ready, key) or (is_item(self.delayed, key) and not seconds_until(time_of(key)))
 
     def holder(self, key: bytes) -> bytes | None:
         """The worker that has this taken item. None: the key belongs to a queue with a longer name."""
@@ -62,6 +70,11 @@ def name_of(key: bytes) -> bytes:
     return key.rpartition(b"/")[2]
 
 
+def time_of(key: bytes) -> int:
+    """The time in the name of the item with this key."""
+    return int(name_of(key).partition(b".")[0].partition(b"-")[0])
+
+
 def failures_of(key: bytes) -> int:
     """The number of failed attempts of the item with this key."""
     return int(name_of(key).partition(b".")[2] or 0)
@@ -72,15 +85,19 @@ def with_failures(name: bytes, failures: int) -> bytes:
     return name.partition(b".")[0] + (b".%d" % failures if failures else b"")
 
 
+async def read_uncounted(calls: Calls, query: Get) -> RangeResult:
+    """Read the first keys of a range. A count of the others would make a long queue slow."""
+    return range_result(await calls.unary(RANGE, query.message(), writes=False, metadata=UNCOUNTED))
+
+
 class ItemSearch:
     """A search for the items that can be taken now, in their order. Other keys may have the same prefixes."""
 
-    def __init__(
-        self, read: Callable[[Get], Awaitable[RangeResult]], keys: QueueKeys, skipped: Container[bytes]
-    ) -> None:
+    def __init__(self, calls: Calls, keys: QueueKeys, skipped: Container[bytes]) -> None:
         self.revision = 0  # The revision of the first read. Later changes may have been missed.
         self.next_due: int | None = None  # The time at which the next delay ends.
-        self._read: Final = read
+        self.has_more = False  # True if more keys follow the last item that was read.
+        self._read: Final = partial(read_uncounted, calls)
         self._delayed: Final = keys.delayed
         self._skipped: Final = skipped
         self._starts: Final = {prefix: prefix + b"0" for prefix in (keys.delayed, keys.ready)}  # Unfinished ranges.
@@ -106,10 +123,11 @@ class ItemSearch:
             if not found.kvs:
                 return None
             [pair] = found.kvs
-            if (item := _NAME.fullmatch(pair.key, len(prefix))) and pair.key not in self._skipped:
-                if prefix == self._delayed and seconds_until(due := int(item[2] or item[1])):
+            if is_item(prefix, pair.key) and pair.key not in self._skipped:
+                if prefix == self._delayed and seconds_until(due := time_of(pair.key)):
                     self.next_due = due
                     return None
+                self.has_more = found.more
                 return pair
             name, slash, _ = pair.key.removeprefix(prefix).partition(b"/")
             self._starts[prefix] = prefix_end(prefix + name + slash) if slash else pair.key + b"\0"

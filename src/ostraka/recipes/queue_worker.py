@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from typing import Final
 
 from ostraka.client import (
@@ -24,21 +24,33 @@ from ostraka.client import (
 from ostraka.client.lease import AsyncLease
 from ostraka.client.locks import (
     RETRY_PAUSE,
+    AsyncElection,
     AsyncLock,
     AsyncQueuedKey,
     _range,
+    is_key_of,
     wait_for_any,
     wait_for_event,
 )
 from ostraka.errors import NoSpace, NotOwner, OstrakaError, TooLarge
 from ostraka.recipes.base import log, seconds_until
-from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, failures_of, is_item, name_of, with_failures
+from ostraka.recipes.queue_keys import (
+    ItemSearch,
+    QueueKeys,
+    failures_of,
+    is_item,
+    name_of,
+    read_uncounted,
+    with_failures,
+)
 
 FULL_PAUSE: Final = 1.0  # Seconds between two attempts while the database is full.
+ANNOUNCED_TAKES: Final = 16  # Takes that a worker announces after it has lost the race for an item.
+SPARE_CANDIDATES: Final = 16  # Keys that an announced take reads beyond those that the last one had to skip.
 
 
 class TakenItem:
-    """An item that was taken. `worker` is None and `key` is empty if the database was full."""
+    """An item that was taken. If the database was full, `key` is empty, and there may be no `worker`."""
 
     def __init__(
         self, worker: QueueWorker | None, pair: KeyValue, key: bytes, token: int, is_moved: bool = False
@@ -83,9 +95,12 @@ class QueueWorker(AsyncQueuedKey):
         self._keys: Final = keys
         self._max_attempts: Final = attempts
         self._skipped: Final = skipped
-        self._search = ItemSearch(self._read, keys, skipped)  # The last search that has found no item.
+        self._search = ItemSearch(self._calls, keys, skipped)  # The last search that has found no item.
+        self._takes_to_announce = 0
+        self._ranges: list[tuple[bytes, bytes]] = []  # These takes look for items here.
+        self._rivals = 0  # The other workers that were taking an item at the last announcement.
         self._returning: asyncio.Task[None] | None = None
-        self._taking: Final = asyncio.Lock()  # Held while one caller takes an item: see `_take`.
+        self._taking: Final = asyncio.Lock()  # Held while one caller takes an item: see `_reserve`.
 
     async def start(self) -> None:
         await self._acquire()
@@ -100,6 +115,11 @@ class QueueWorker(AsyncQueuedKey):
     async def _await_turn(self) -> int:
         """All workers may take items at once."""
         return self.token
+
+    async def is_oldest(self) -> bool:
+        """True if no living worker has started before this one."""
+        oldest = await AsyncElection(self._calls, self.name, self._ttl, None).leader()
+        return oldest is not None and oldest.key == self.key
 
     async def take(self) -> TakenItem:
         """Wait for the next item. Raises Lost if the lease is lost."""
@@ -139,19 +159,57 @@ class QueueWorker(AsyncQueuedKey):
 
     async def _take_in_turn(self) -> TakenItem | None:
         async with self._taking:
-            search = ItemSearch(self._read, self._keys, self._skipped)
-            while (pair := await search.next()) is not None:
-                key = self._keys.taken + b"%x/" % self._own_lease.id + name_of(pair.key)
-                try:
-                    taken = await self._take(pair, key, is_moved=True)
-                except TooLarge:
-                    taken = await self._take(pair, self._keys.claim(pair.key), is_moved=False)
-                if taken is not None:
+            search = ItemSearch(self._calls, self._keys, self._skipped)
+            while True:
+                if self._takes_to_announce and (taken := await self._take_announced()):
+                    self._takes_to_announce -= 1
                     return taken
-            self._search = search
+                self._takes_to_announce = 0
+                if (pair := await search.next()) is None:
+                    self._search = search
+                    return None
+                if taken := await self._take(pair):
+                    return taken
+                if search.has_more:
+                    self._ranges = [await self._first_range(each) for each in (self._keys.delayed, self._keys.ready)]
+                    self._takes_to_announce = ANNOUNCED_TAKES
+
+    async def _first_range(self, prefix: bytes) -> tuple[bytes, bytes]:
+        """A range with enough items for the next takes. A transaction counts all keys of a range, despite a limit."""
+        start, end, limit = prefix + b"0", prefix + b":", ANNOUNCED_TAKES * (self._rivals + SPARE_CANDIDATES)
+        found = await read_uncounted(self._calls, Get(start, end, limit=limit, keys_only=True))
+        return start, found.kvs[-1].key if found.more else end
+
+    async def _take_announced(self) -> TakenItem | None:
+        """Take the first item that no other worker is about to take. None: there is none, or it is gone.
+
+        If n workers race for the first item, each item costs n attempts. So a worker announces its take with a key, and
+        skips one item for each earlier announcement. The take deletes that key, so the two counts fall together.
+
+        An announcement is only a hint. That of a dead worker hides the first item, until a take without one finds it.
+        """
+        keys, lease = self._keys, self._own_lease.id
+        own, limit = keys.taking + b"%x" % lease, self._rivals + SPARE_CANDIDATES
+        firsts = [Get(start, end, limit=limit, keys_only=True) for start, end in self._ranges]
+        found = await self._commit(Txn().then(*firsts, Get(prefix=keys.taking, keys_only=True), Put(own, b"", lease)))
+        delayed, ready, announced = ([pair.key for pair in _range(found, place).kvs] for place in range(3))
+        self._rivals = sum(key != own and is_key_of(keys.taking, key) for key in announced)
+        items = sorted((key for key in delayed + ready if keys.is_due(key) and key not in self._skipped), key=name_of)
+        if self._rivals < min(len(items), limit):
+            for pair in (await self._read(Get(items[self._rivals]))).kvs:
+                return await self._take(pair, Delete(own))
+        await self._commit(Txn().then(Delete(own)))
         return None
 
-    async def _take(self, pair: KeyValue, key: bytes, is_moved: bool) -> TakenItem | None:
+    async def _take(self, pair: KeyValue, *cleanup: Delete) -> TakenItem | None:
+        """Take this item, and execute `cleanup` in any case. None: another worker has it."""
+        key = self._keys.taken + b"%x/" % self._own_lease.id + name_of(pair.key)
+        try:
+            return await self._reserve(pair, key, cleanup, is_moved=True)
+        except TooLarge:
+            return await self._reserve(pair, self._keys.claim(pair.key), cleanup, is_moved=False)
+
+    async def _reserve(self, pair: KeyValue, key: bytes, cleanup: Sequence[Delete], is_moved: bool) -> TakenItem | None:
         """Move or claim this item, with this key. None: another worker has it. Raises Lost if the lease is lost."""
         mark = secrets.token_hex(8).encode()  # Distinguishes this claim from an earlier one of this worker.
         txn = Txn().when(
@@ -162,7 +220,7 @@ class QueueWorker(AsyncQueuedKey):
         put = Put(key, pair.value) if is_moved else Put(key, mark, self._own_lease.id)
         try:
             txn = txn.then(Delete(pair.key), put) if is_moved else txn.then(put)
-            done = await self._commit(txn.otherwise(Get(key), Get(self.key)))
+            done = await self._commit(txn.then(*cleanup).otherwise(Get(key), Get(self.key), *cleanup))
         except NoSpace:  # etcd executes the write that exceeds its quota, and an earlier attempt may have had space.
             own = (await self._read(Get(key))).kvs
             if not own:
@@ -215,7 +273,7 @@ class QueueWorker(AsyncQueuedKey):
 
         If this fails until the worker's lease is lost, another worker returns the item.
         """
-        while True:
+        while taken.key:
             try:
                 if taken.is_moved:
                     await self._move(taken.removal(), taken.pair.value, place, error)

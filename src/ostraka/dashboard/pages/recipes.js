@@ -1,7 +1,7 @@
 // Queues, sagas and registries. They are plain keys, which the page recognizes by their form: see docs/recipes.md.
 
 const QUEUE_ITEM = /^([^]+)\/(?:\d{1,20}-[0-9a-f]{8}|\d{19})(?:\.\d+)?$/;
-const QUEUE_FOLDER = /^__([^]+?)\/(?:delayed|taken|claims|failed|errors|workers|waiting)\//;
+const QUEUE_FOLDER = /^__([^]+?)\/(?:delayed|taken|claims|failed|errors|workers|waiting|taking)\//;
 const MAX_SEARCHED = 2000; // Folders and keys that the search for queues looks at.
 const MAX_SEARCHES = 100; // Its requests.
 const MAX_QUEUES = 50;

@@ -19,6 +19,7 @@ from ostraka.errors import (
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
+    Refused,
     TooLarge,
     Unavailable,
 )
@@ -134,7 +135,12 @@ async def test_the_largest_item_is_taken_by_one_worker_at_a_time(endpoint):
 @contextlib.asynccontextmanager
 async def full(client):
     [member] = await client.members()
-    await client.call(ALARM, etcd.AlarmRequest(action="ACTIVATE", memberID=member.id, alarm="NOSPACE"))
+
+    async def raise_alarm():
+        with contextlib.suppress(Refused):  # A new member has not chosen the cluster's version yet.
+            return await client.call(ALARM, etcd.AlarmRequest(action="ACTIVATE", memberID=member.id, alarm="NOSPACE"))
+
+    await until(raise_alarm)
     try:
         yield
     finally:

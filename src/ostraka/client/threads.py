@@ -52,6 +52,7 @@ class LoopThread:
             concurrent.futures.Future()
         )
         self._jobs: Final[deque[_Job]] = deque()
+        self.companions: Final[list[LoopThread]] = []  # Loops for the program's coroutines. They end with this one.
         self._woken = False  # True if the loop will start the jobs.
         thread = threading.Thread(target=self._run, args=(started,), name=name, daemon=True)
         thread.start()
@@ -126,6 +127,8 @@ class LoopThread:
                 with contextlib.suppress(SystemExit, KeyboardInterrupt):  # They end only the task that raises them.
                     runner.run(_until(stopping))
         self._refuse_jobs()
+        for each in self.companions:
+            each.loop.call_soon_threadsafe(each._stopping.set)
 
 
 def uses_greenlets() -> bool:
@@ -220,8 +223,8 @@ class ThreadShare:
         forks.register(self)
 
     def _join(self) -> None:
-        self._thread = loop_thread()
-        self.leave = weakref.finalize(self, self._thread.leave)
+        self.thread = loop_thread()
+        self.leave = weakref.finalize(self, self.thread.leave)
         self._is_inherited = False
 
     def _after_fork(self) -> None:
@@ -234,7 +237,7 @@ class ThreadShare:
             with _lock():
                 if self._is_inherited:
                     self._join()
-        return self._thread.wait(coroutine)
+        return self.thread.wait(coroutine)
 
 
 class BlockingWrapper(Generic[Original]):

@@ -35,7 +35,7 @@ from ostraka.recipes.locks import AsyncElection, AsyncLock, AsyncReadWriteLock, 
 from ostraka.recipes.mirror import Change
 from ostraka.recipes.queue import AsyncItem, AsyncQueue, FailedItem
 from ostraka.recipes.registry import AsyncRegistration, AsyncRegistry, Instance
-from ostraka.recipes.saga import Impossible, RunStatus, Saga, Step, StepDefinition
+from ostraka.recipes.saga import Impossible, RunDetails, RunStatus, Saga, Step, StepDefinition
 
 __all__ = [
     "AsyncBarrier",
@@ -65,6 +65,7 @@ __all__ = [
     "ReadWriteLock",
     "Registration",
     "Registry",
+    "RunDetails",
     "RunStatus",
     "Saga",
     "Semaphore",

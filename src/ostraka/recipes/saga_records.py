@@ -1,27 +1,29 @@
-"""The records of the runs of sagas: their format, their data and results, and their status for people."""
+"""The records of the runs of sagas: their format, their status for people, and the changes that need no lock."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import asdict, replace
 
-from ostraka.client import KeyValue, typed_json
-from ostraka.errors import ConfigurationError
+from ostraka.client import KeyValue
 from ostraka.model.ids import SECOND
-from ostraka.model.shapes import Shape
-from ostraka.model.tagged import decode_tagged, encode_tagged
 from ostraka.recipes.base import seconds_until
 
 RECORDS: Final = "sagas/"  # The key of a record continues with the saga's name, a slash, and the run's id.
 DATA: Final = ""  # The name of the saga's data among the results. No step has it.
 
 RUNNING, UNDOING, DONE, UNDONE = "running", "undoing", "done", "undone"
-SLEEPING, UNREADABLE = "sleeping", "unreadable"  # Only a `RunStatus` has these states.
-STATES: Final = (RUNNING, SLEEPING, UNDOING, DONE, UNDONE, UNREADABLE)
+SLEEPING, WAITING, UNREADABLE = "sleeping", "waiting", "unreadable"  # Only a `RunStatus` has these states.
+STATES: Final = (RUNNING, SLEEPING, WAITING, UNDOING, DONE, UNDONE, UNREADABLE)
+CANCELLED: Final = "the run was cancelled"
+
+_FENCE: Final = msgspec.msgpack.encode([":of a newer Ostraka (upgrade this program)"])
+"""Tagged data of a class that no program has. So release 77ad1288 leaves the run alone: see decision 0045."""
+_FENCED_DATA: Final = "/"  # The name of the real tagged data beside the fence.
 
 
 class Progress(msgspec.Struct):
@@ -30,15 +32,46 @@ class Progress(msgspec.Struct):
     state: str = RUNNING
     data: Any = None
     results: dict[str, Any] = {}  # The steps that are completed and not undone, in their order.
-    failure: str = ""  # The reason why the saga is undone.
-    change: str = ""  # A random id of the last change. It shows if a change with an unknown outcome was executed.
-    following: str = ""  # The step that may have begun. Empty: none, or an older client has written the record.
+    failure: str = ""  # The reason why the saga is undone. While it is running: it is cancelled.
+    change: str = ""  # A random id of the last change by an owner of the lock. Other changes keep it.
+    following: str = ""  # The next step. Empty: none, or an older client has written the record.
     tagged: dict[str, bytes] = {}  # The data and results that JSON would change, with their types: see `model.tagged`.
-    error: str = ""  # The error of the present step's last attempt.
+    error: str = ""  # The error of the present step's last attempt, or the reason why the run waits.
     wake_at: int = 0  # The run sleeps until this time, in nanoseconds since 1970.
+    steps: list[str] = []  # The steps of all programs that have worked on the run. Older releases record none.
+    undos: list[str] = []  # Those of them that have an `undo`.
+    typed: list[str] = []  # The data and results that fitted their annotations when they were saved.
+    attempts: int = 0  # The attempts of the present step that have begun.
+    crashes: int = 0  # The number of the last attempts whose end was not saved. A running attempt counts.
+    began_at: int = 0  # The time of the first of these attempts. 0: the step has had no effect.
+    is_waiting: bool = False  # The last program that has tried could not continue the run.
+
+    @property
+    def is_finished(self) -> bool:
+        """True if the run is done or undone."""
+        return self.state not in (RUNNING, UNDOING)
+
+    def without_attempts(self) -> Progress:
+        """This record before the first attempt of a step."""
+        return replace(self, attempts=0, crashes=0, began_at=0, wake_at=0, error="", is_waiting=False)
 
 
-decode: Final[Callable[[bytes], Progress]] = msgspec.json.Decoder(Progress).decode
+def encode(progress: Progress) -> bytes:
+    """The JSON of a record."""
+    if not progress.is_finished and (progress.steps or progress.failure == CANCELLED):
+        tagged = {name or _FENCED_DATA: each for name, each in progress.tagged.items()}
+        progress = replace(progress, tagged=tagged | {DATA: _FENCE})
+    return msgspec.json.encode(progress)
+
+
+def decode(record: bytes) -> Progress:
+    """The record in this JSON. Raises ValueError or msgspec.DecodeError."""
+    progress = msgspec.json.decode(record, type=Progress)
+    if progress.tagged.get(DATA) == _FENCE:
+        del progress.tagged[DATA]
+        if _FENCED_DATA in progress.tagged:
+            progress.tagged[DATA] = progress.tagged.pop(_FENCED_DATA)
+    return progress
 
 
 def is_finished(record: bytes) -> bool:
@@ -46,6 +79,22 @@ def is_finished(record: bytes) -> bool:
     with contextlib.suppress(ValueError, msgspec.DecodeError):
         return decode(record).state in (DONE, UNDONE)
     return False
+
+
+def cancelled(progress: Progress) -> Progress:
+    """The record of a run that is to be undone. A step that may be running must end first, and is undone, too."""
+    if progress.state != RUNNING or progress.failure:
+        return progress
+    may_have_begun = progress.began_at or not (progress.steps or seconds_until(progress.wake_at))
+    state = RUNNING if may_have_begun else UNDOING
+    return replace(progress, state=state, failure=CANCELLED, wake_at=0, error="", is_waiting=False)
+
+
+def retried(progress: Progress) -> Progress:
+    """The record of a run that no longer waits or pauses after an attempt. A `sleep_after` is kept."""
+    if progress.is_waiting:
+        return replace(progress, crashes=0, error="", is_waiting=False)
+    return replace(progress, wake_at=0) if progress.attempts else progress
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -56,13 +105,28 @@ class RunStatus(msgspec.Struct, frozen=True):
     id: str
     """The id of the run."""
     state: str
-    """running, sleeping, undoing, done or undone. unreadable: another program has written its key."""
+    """running, sleeping, waiting, undoing, done or undone. unreadable: another program has written its key."""
     step: str = ""
     """The step that is executed or undone next."""
     error: str = ""
-    """The last error of that step, or else the reason why the run is undone."""
+    """The reason why the run waits, or the last error of that step, or else the reason why the run is undone."""
     wakes_at: datetime | None = None
-    """The end of its sleep."""
+    """The end of its sleep, or of the pause after a failed attempt."""
+
+
+class RunDetails(RunStatus, frozen=True):
+    """The status of one run, with its values. They are plain JSON, so they need none of the program's classes."""
+
+    steps: list[str] = []
+    """All steps of the run."""
+    attempts: int = 0
+    """The attempts of the present step that have begun."""
+    failure: str = ""
+    """The reason why the run is undone."""
+    data: Any = None
+    """The run's data."""
+    results: dict[str, Any] = {}
+    """The results of the steps that are completed and not undone."""
 
 
 def status_of(record: KeyValue) -> RunStatus:
@@ -74,73 +138,13 @@ def status_of(record: KeyValue) -> RunStatus:
     except (ValueError, OverflowError, OSError, msgspec.DecodeError) as error:
         return RunStatus(saga, run_id, UNREADABLE, error=str(error))
     step = next(reversed(progress.results), "") if progress.state == UNDOING else progress.following
-    state = SLEEPING if wakes_at else progress.state
+    state = SLEEPING if wakes_at else WAITING if progress.is_waiting else progress.state
     return RunStatus(saga, run_id, state, step, progress.error or progress.failure, wakes_at)
 
 
-class RecordValues:
-    """The data and results in a record. Steps get them only from there, so a resumed run sees the same as a first."""
-
-    def __init__(self, key: str, types: dict[str, Any], home: str) -> None:
-        """`types`: the annotations of the data and of each result. `home`: the module of the steps."""
-        self._key: Final = key
-        self._types: Final = types
-        self._home: Final = home
-
-    def first(self, data: Any) -> Progress:
-        """The first record of a run. Raises TypeError or ValueError if the data can't be saved."""
-        if self._types[DATA] is not Any:
-            given, data = data, typed_json.decode(typed_json.encode(data), self._types[DATA])
-            typed_json.require_kept(given, data)
-        return self.with_value(Progress(), DATA, data)
-
-    def with_value(self, progress: Progress, name: str, value: Any) -> Progress:
-        """A record with this result or data. Raises TypeError or ValueError if JSON can't represent it."""
-        shape = Shape(value)
-        plain = msgspec.json.decode(typed_json.encode(value))
-        tagged = {key: each for key, each in progress.tagged.items() if key != name}
-        if not shape.is_restored(value, restored := self._typed(name, plain)):
-            try:
-                tagged[name] = encode_tagged(value, self._home)
-            except TypeError:  # Its class can't be named. Then all steps get the value of JSON.
-                if name == DATA:
-                    restored = self._decode(DATA, plain)  # A step may have changed the data so that it does not fit.
-                if lost := _models(shape) - _models(Shape(restored)):
-                    raise TypeError(f"declare {min(lost)} with data_type=, or annotate the step's result") from None
-                typed_json.require_kept(value, restored)
-        changed = {"data": plain} if name == DATA else {"results": progress.results | {name: plain}}
-        return msgspec.structs.replace(progress, tagged=tagged, **changed)
-
-    def results(self, progress: Progress) -> dict[str, Any]:
-        """New copies of all results."""
-        return {name: self.value(progress, name) for name in progress.results}
-
-    def value(self, progress: Progress, name: str) -> Any:
-        """A new copy of a result or of the data. Raises ConfigurationError."""
-        if name not in progress.tagged:
-            return self._data(progress) if name == DATA else self._typed(name, progress.results[name])
-        try:
-            return decode_tagged(progress.tagged[name], self._home)
-        except TypeError as error:
-            raise ConfigurationError(f"{self._key} can't be read: {error}") from None
-
-    def _data(self, progress: Progress) -> Any:
-        try:
-            return self._decode(DATA, progress.data)
-        except (ValueError, msgspec.ValidationError) as error:  # With a dict, the steps would fail, and undo the run.
-            raise ConfigurationError(f"{self._key} does not fit data_type; new fields need defaults: {error}") from None
-
-    def _typed(self, name: str, plain: Any) -> Any:
-        """A copy of a value of JSON, with its declared type if it fits that. The result of a failed step does not."""
-        try:
-            return self._decode(name, plain)
-        except (TypeError, ValueError, msgspec.ValidationError):
-            return msgspec.json.decode(msgspec.json.encode(plain))
-
-    def _decode(self, name: str, plain: Any) -> Any:
-        return typed_json.decode(msgspec.json.encode(plain), self._types.get(name, Any))
-
-
-def _models(shape: Shape) -> set[str]:
-    """The names of pydantic's models in a value."""
-    return {kind.__name__ for level in shape.types for kind in level if typed_json.is_model(kind)}
+def details_of(record: KeyValue) -> RunDetails:
+    """The status and the values of the run with this record."""
+    status = status_of(record)
+    found = Progress() if status.state == UNREADABLE else decode(record.value)
+    details = {name: getattr(found, name) for name in ("steps", "attempts", "failure", "data", "results")}
+    return RunDetails(**asdict(status), **details)

@@ -1,17 +1,18 @@
-"""The steps of a saga: their definitions, their argument, and the calls of their functions."""
+"""The steps of a saga: their definitions, their limits, and their argument."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import contextvars
 import inspect
+import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, get_type_hints
 
 from ostraka.client import AsyncTransaction, Delete, Put, Transaction
-from ostraka.recipes.base import await_user, time_after
+from ostraka.model.ids import SECOND
+from ostraka.recipes.base import MAX_DELAY, backoff, seconds_until, time_after
+from ostraka.recipes.saga_records import Progress
 
 if TYPE_CHECKING:
     import typing_extensions  # Type checkers have it. `typing` has defaults since Python 3.13.
@@ -31,9 +32,24 @@ class Impossible(Exception):
 class Step(Generic[Data]):
     """One execution of a step, or of its undoing."""
 
-    def __init__(self, request_id: str, data: Data, results: dict[str, Any], result: Any, token: int) -> None:
+    def __init__(
+        self,
+        request_id: str,
+        data: Data,
+        results: dict[str, Any],
+        result: Any,
+        token: int,
+        attempt: int = 1,
+        is_undo: bool = False,
+    ) -> None:
         self.id: Final = request_id
-        """The request id, the same in each repetition. Other systems need it to execute the request only once."""
+        """The id of the step's request. An undo gets the same, so that it can name the request that it undoes."""
+        self.idempotency_key: Final = f"{request_id}:undo" if is_undo else request_id
+        """A key with which other systems execute a request once. It is the same in each attempt, but not in an undo."""
+        self.attempt: Final = attempt
+        """The number of this attempt, from 1."""
+        self.cancelled: Final = threading.Event()
+        """Set after the step's `timeout`, or when its caller is cancelled. An ordinary function should then return."""
         self.data: Final[Data] = data
         """The saga's data, as given to `run` or `start`."""
         self.results: Final = results
@@ -67,10 +83,42 @@ Action = (
 """A coroutine function, or an ordinary function, which runs in a thread. It may also take a transaction."""
 
 
+@dataclass(frozen=True)
+class StepLimits:
+    """The limits of a step's attempts: see `Saga.step`. `crashes`: attempts in a row that may end their process."""
+
+    attempts: int | None = 1
+    crashes: int = 1
+    retry_delay: float = 0.0
+    max_retry_delay: float = 0.0
+    retry_for: float | None = None
+    timeout: float | None = None
+
+    def __post_init__(self) -> None:
+        for name in ("retry_delay", "max_retry_delay", "retry_for", "timeout"):
+            if (seconds := getattr(self, name)) is not None and not 0 <= seconds <= MAX_DELAY:
+                raise ValueError(f"{name} must be from 0 to {MAX_DELAY:,} seconds, not {seconds!r}")
+        if self.timeout == 0 or (self.attempts is not None and self.attempts < 1):
+            raise ValueError("the attempts and the timeout of a step must be greater than 0")
+
+    def allows_attempt(self, progress: Progress) -> bool:
+        """True if another attempt may follow those in this record."""
+        has_attempts = self.attempts is None or progress.attempts < self.attempts
+        return has_attempts and progress.crashes < self.crashes and self._time_left(progress) > 0
+
+    def pause(self, progress: Progress) -> float:
+        """The seconds until the next attempt."""
+        return min(backoff(self.retry_delay, progress.attempts, self.max_retry_delay), self._time_left(progress))
+
+    def _time_left(self, progress: Progress) -> float:
+        return MAX_DELAY if self.retry_for is None else seconds_until(progress.began_at + int(self.retry_for * SECOND))
+
+
 class StepDefinition(Generic[Data]):
     """A step of a saga, made by `Saga.step`."""
 
-    def __init__(self, do: Action) -> None:
+    def __init__(self, do: Action, limits: StepLimits | None = None) -> None:
+        self.limits: Final = limits or StepLimits()
         self.name: Final[str] = getattr(do, "__name__", "")
         self.do: Final = _checked(do)
         self.compensation: Action | None = None
@@ -110,23 +158,3 @@ def takes_transaction(act: Callable[..., Any]) -> bool:
         return True
 
     return accepts(2, False) and accepts(2, True) and not accepts(1, True)
-
-
-async def call(act: Callable[..., Any], *arguments: object) -> Any:
-    """Call a step's function. An ordinary one runs in a thread, because the event loop must renew the lock."""
-    if is_async(act):
-        result = act(*arguments)
-    else:
-        # The loop's own pool has few threads. Slow steps would delay the others, and the lookups of members' names.
-        thread = ThreadPoolExecutor(1, "ostraka-step")
-        running = thread.submit(contextvars.copy_context().run, _in_thread, act, *arguments)
-        thread.shutdown(wait=False)
-        result = await await_user(asyncio.wrap_future(running))
-    return await await_user(result) if inspect.isawaitable(result) else result
-
-
-def _in_thread(act: Callable[..., Any], *arguments: object) -> Any:
-    try:
-        return act(*arguments)
-    except StopIteration as error:  # A future can't hold this exception, and would never end.
-        raise RuntimeError("the step has raised StopIteration") from error

@@ -7,29 +7,36 @@ no requests.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import random
 from collections.abc import Awaitable, Callable
 from typing import Final
+
+import msgspec
 
 from ostraka.client import AsyncClient, KeyValue
 from ostraka.errors import NotOwner
 from ostraka.recipes.base import RESTART_PAUSE, backoff, log, seconds_until
-from ostraka.recipes.mirror import AsyncMirror
+from ostraka.recipes.mirror import AsyncMirror, Change
 from ostraka.recipes.saga_records import decode, is_finished
 
 MAX_PAUSE: Final = 60.0  # Maximum seconds between two looks at a run that sleeps or fails.
+FIRST_JITTER: Final = 0.01  # Maximum seconds of the random delay after a worker has lost its first race for a run.
 
 
 class SagaWorker(AsyncMirror):
     """A copy of the unfinished records, with a task for each."""
 
     def __init__(
-        self, client: AsyncClient, prefix: str, resume: Callable[[str], Awaitable[object]], concurrency: int
+        self, client: AsyncClient, prefix: str, resume: Callable[[str], Awaitable[bool]], concurrency: int
     ) -> None:
-        """`resume`: continues the run with this id, unless another process has it."""
-        super().__init__(client, prefix, lambda change: self._attend(self.prefix + change.key.encode()), None)
+        """`resume`: continues the run with this id. It returns False if another process has it."""
+        super().__init__(client, prefix, self._notice, None)
         self._resume: Final = resume
         self._slots: Final = asyncio.Semaphore(concurrency)
         self._tasks: Final[dict[bytes, asyncio.Task[None]]] = {}
+        self._edited: Final[dict[bytes, asyncio.Event]] = {}  # Set when a run is cancelled or retried.
+        self._jitter = 0.0  # Maximum seconds before a look at a run.
 
     async def work(self) -> None:
         """Continue runs until the copy gets no more changes. Then raises Lost."""
@@ -47,22 +54,50 @@ class SagaWorker(AsyncMirror):
     def _belongs(self, pair: KeyValue) -> bool:
         return not is_finished(pair.value)
 
+    def _notice(self, change: Change) -> None:
+        key = self.prefix + change.key.encode()
+        self._attend(key)
+        if key in self._edited and change.value and change.previous:
+            with contextlib.suppress(ValueError, msgspec.DecodeError):
+                if decode(change.value.encode()).change == decode(change.previous.encode()).change:
+                    self._edited[key].set()
+
     def _attend(self, key: bytes) -> None:
         if key in self.pairs and key not in self._tasks:
+            self._edited[key] = asyncio.Event()
             self._tasks[key] = asyncio.create_task(self._finish(key))
 
     async def _finish(self, key: bytes) -> None:
-        failures = 0
+        failures, edited = 0, self._edited[key]
         while key in self.pairs:
+            edited.clear()
             try:
                 if not (pause := seconds_until(decode(self.pairs[key].value).wake_at)):
-                    async with self._slots:
-                        if key in self.pairs:
-                            await self._resume(key.removeprefix(self.prefix).decode())
-                    pause, failures = RESTART_PAUSE, 0
+                    if await self._try(self.pairs[key]):
+                        failures = 0
+                    pause = RESTART_PAUSE
             except Exception as error:  # noqa: BLE001 - the steps are the user's.
                 failures += 1
                 pause = backoff(RESTART_PAUSE, failures, MAX_PAUSE)
                 log.warning("%r is not finished, and is tried again in %g s: %r", key, pause, error)
-            await asyncio.sleep(min(pause, MAX_PAUSE))
-        del self._tasks[key]
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(pause, MAX_PAUSE)):
+                    await edited.wait()
+        del self._tasks[key], self._edited[key]
+
+    async def _try(self, record: KeyValue) -> bool:
+        """Continue a run. Returns False if another process has it.
+
+        All workers learn of a new run at once. So those that lose races wait for a random time. Meanwhile, the winner
+        changes the record, and they need no request. The delays also give each worker another order of the runs.
+        """
+        await asyncio.sleep(random.uniform(0, self._jitter))
+        async with self._slots:
+            if self.pairs.get(record.key) is not record:
+                return False
+            has_won = await self._resume(record.key.removeprefix(self.prefix).decode())
+        if has_won:
+            self._jitter /= 2
+        elif record.version == 1:
+            self._jitter = min(2 * self._jitter + FIRST_JITTER, RESTART_PAUSE)
+        return has_won

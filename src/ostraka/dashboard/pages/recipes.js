@@ -79,10 +79,10 @@ async function queues(chosen) {
 
 // The status of a run, as `ostraka saga` shows it.
 function sagaRun(pair) {
-  const { state = "unreadable", following, results, error, failure, wake_at } = fieldsOf(pair);
+  const { state = "unreadable", following, results, error, failure, wake_at, is_waiting } = fieldsOf(pair);
   return {
     key: fromBase64(pair.key),
-    state: typeof wake_at === "number" && wake_at / 1e6 > Date.now() ? `sleeping until ${new Date(wake_at / 1e6).toLocaleString()}` : fieldText(state),
+    state: typeof wake_at === "number" && wake_at / 1e6 > Date.now() ? `sleeping until ${new Date(wake_at / 1e6).toLocaleString()}` : is_waiting ? "waiting" : fieldText(state),
     step: fieldText(state === "undoing" ? Object.keys(results ?? {}).at(-1) : following),
     error: fieldText(error || failure || ""),
   };

@@ -1,7 +1,8 @@
-"""`ostraka saga`: list the runs of sagas."""
+"""`ostraka saga`: list the runs of sagas, or show, cancel or retry one of them."""
 
 from __future__ import annotations
 
+import argparse
 import os
 from collections.abc import Sequence
 
@@ -10,28 +11,59 @@ import msgspec
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, add_keyspace_option, command_parser, print_error
-from ostraka.errors import OstrakaError
+from ostraka.client import Client
+from ostraka.errors import KeyNotFound, OstrakaError
+from ostraka.recipes.saga import Saga
 from ostraka.recipes.saga_records import RECORDS, STATES, status_of
 
 COLUMNS = ("saga", "id", "state", "step", "wakes at", "error")
 
 
 def saga(arguments: Sequence[str]) -> int:
-    """Run `ostraka saga [NAME]`. Returns the exit code."""
-    parser = command_parser("saga", "List the runs of sagas, with their states and last errors.")
+    """Run `ostraka saga [NAME [ID]]`. Returns the exit code."""
+    parser = command_parser("saga", "List the runs of sagas, or show, cancel or retry one of them.")
     parser.add_argument("name", nargs="?", metavar="NAME", help="name of a saga; default: all")
-    parser.add_argument("--state", choices=STATES, help="only the runs in this state")
+    parser.add_argument("id", nargs="?", metavar="ID", help="id of a run: show its steps, data and results")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--state", choices=STATES, help="only the runs in this state")
+    choice.add_argument("--cancel", action="store_true", help="let the workers undo this run")
+    choice.add_argument("--retry", action="store_true", help="let the workers try this waiting or pausing run now")
     add_keyspace_option(parser)
-    options = parser.parse_args(arguments)
-    prefix = os.fsencode(f"{RECORDS}{options.name}/" if options.name else RECORDS)
+    options = parser.parse_intermixed_args(arguments)
+    if options.id is None and (options.cancel or options.retry):
+        parser.error("--cancel and --retry need the NAME of a saga and the ID of a run")
+    if options.id is not None and options.state:
+        parser.error("--state chooses among all runs: omit ID")
     try:
         with open_client(options) as client:
-            runs = [run for run in map(status_of, client.scan(prefix=prefix)) if options.state in (None, run.state)]
+            (_list_runs if options.id is None else _show_run)(client, options)
     except OstrakaError as error:
         return print_error(error)
+    except ValueError as error:
+        parser.error(str(error))
+    return DONE
+
+
+def _show_run(client: Client, options: argparse.Namespace) -> None:
+    named = Saga(options.name)
+    if options.cancel or options.retry:
+        (named.cancel if options.cancel else named.retry)(client, options.id)
+    if (run := named.status(client, options.id)) is None:
+        raise KeyNotFound(f"the saga {options.name!r} has no run {options.id!r}: `ostraka saga` lists the runs")
+    fields = msgspec.to_builtins(run)
+    rows = [
+        (name.replace("_", " "), value if isinstance(value, str) else msgspec.json.encode(value).decode())
+        for name, value in fields.items()
+        if value not in ("", None)
+    ]
+    print_as(options.output or "table", (), ("field", "value"), rows, fields)
+
+
+def _list_runs(client: Client, options: argparse.Namespace) -> None:
+    prefix = os.fsencode(f"{RECORDS}{options.name}/" if options.name else RECORDS)
+    runs = [run for run in map(status_of, client.scan(prefix=prefix)) if options.state in (None, run.state)]
     rows = [
         (run.saga, run.id, run.state, run.step, f"{run.wakes_at:%FT%TZ}" if run.wakes_at else "", run.error)
         for run in runs
     ]
     print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(runs))
-    return DONE

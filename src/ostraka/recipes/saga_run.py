@@ -1,0 +1,305 @@
+"""The execution of one run in this process: its steps, their attempts, and their undoing."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any, Final, cast
+
+from msgspec.structs import replace
+
+from ostraka.client import AsyncTransaction, Put, Transaction
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.lease import REVOKE_TIMEOUT
+from ostraka.client.threads import ThreadShare
+from ostraka.errors import (
+    ConfigurationError,
+    NotOwner,
+    NotSupported,
+    OstrakaError,
+    OutcomeUnknown,
+    SelfConflict,
+    TooLarge,
+)
+from ostraka.recipes.base import error_text, seconds_until, time_after
+from ostraka.recipes.saga_calls import ForwardedCalls, StepCall
+from ostraka.recipes.saga_records import DATA, DONE, RUNNING, UNDOING, UNDONE, Progress
+from ostraka.recipes.saga_steps import Impossible, Step, StepDefinition, is_async, takes_transaction
+from ostraka.recipes.saga_store import StoredRun
+from ostraka.recipes.saga_values import RecordValues
+
+MAX_LOCKED_PAUSE: Final = 10.0  # Seconds. In a longer pause between attempts, the run sleeps without its lock.
+CRASHED: Final = "its process has ended, or has lost the run's lock"
+
+
+class _Failed(Exception):
+    """An attempt of a step has raised `error`. A step may raise the same errors as the saga itself."""
+
+    def __init__(self, error: Exception, is_unsaved: bool = False) -> None:
+        """`is_unsaved`: the step has returned, but can't be saved. This would happen after each attempt."""
+        self.error: Final = error
+        self.is_unsaved: Final = is_unsaved
+        self.is_final: Final = is_unsaved or isinstance(error, Impossible | SelfConflict)
+
+    def text(self, step: str) -> str:
+        return error_text(self.error, f"{step}: " + "its result or its writes can't be saved: " * self.is_unsaved)
+
+
+class Run:
+    """One run of a saga, with the steps of this program. `thread`: that of a `Client`."""
+
+    def __init__(
+        self, stored: StoredRun, steps: Mapping[str, StepDefinition], data_type: Any, thread: ThreadShare | None
+    ) -> None:
+        types = {DATA: data_type} | {name: each.result_type for name, each in steps.items()}
+        home = next((getattr(each.do, "__module__", "") for each in steps.values()), "")
+        self.values: Final = RecordValues(stored.key, types, home)
+        self.stored: Final = stored
+        self._steps: Final = steps
+        self._thread: Final = thread
+        self._call: StepCall | None = None  # The last call of a step's function.
+        self._attempt_change: str | None = None  # The record's `change` when this process began its last attempt.
+
+    @property
+    def progress(self) -> Progress:
+        return self.stored.progress
+
+    def first(self, data: Any) -> Progress:
+        """The first record. Raises TypeError or ValueError if the data can't be saved."""
+        return self._with_steps(self.values.first(data))
+
+    # The lock.
+
+    @contextlib.asynccontextmanager
+    async def locked(self) -> AsyncIterator[None]:
+        """Hold the lock. After a cancellation, it stays held in the background until the step's function has ended."""
+        await self.stored.lock.acquire()
+        try:
+            yield
+        finally:
+            calls, call = self.stored.client._calls, self._call
+            if calls.open:  # Otherwise the lock expires.
+                releasing = calls.in_background(self._release())
+                if call is None or call.task.done() or call.is_async:
+                    await asyncio.wait([releasing])
+
+    async def _release(self) -> None:
+        if self._call is not None:
+            await asyncio.wait([self._call.task])
+        if self.progress.change == self._attempt_change:  # A deploy must not use up the attempts that it interrupts.
+            with contextlib.suppress(OstrakaError, TimeoutError):
+                async with asyncio.timeout(REVOKE_TIMEOUT):
+                    await self._save(replace(self.progress, attempts=self.progress.attempts - 1, crashes=0))
+        await self.stored.lock.release()
+
+    # The order of the steps.
+
+    async def advance(self, suspects: asyncio.Lock | None = None) -> None:
+        """Execute or undo steps, until the run is finished or sleeps. Raises ConfigurationError if it must wait.
+
+        `suspects`: a worker's lock for last attempts after crashes. A step that kills its process interrupts other
+        runs, too. If they began together again, they would all fail with it.
+        """
+        while not self.progress.is_finished:
+            completed = await self._require_fitting()
+            if seconds_until(self.progress.wake_at):
+                return
+            with after_effect(f"{self.stored.key} is not finished: run it again, or resume it"):
+                await self._go_on(completed, suspects)
+
+    async def _go_on(self, progress: Progress, suspects: asyncio.Lock | None) -> None:
+        """Make one attempt, or change the run's state."""
+        name, is_running = self._next_step(progress), progress.state == RUNNING
+        if is_running and progress.failure:
+            await self._save(self._undoing(name, progress.failure))
+        elif not name:
+            await self._save(replace(progress.without_attempts(), state=DONE if is_running else UNDONE))
+        elif is_running and progress.crashes and not self._steps[name].limits.allows_attempt(progress):
+            await self._save(self._undoing(name, f"{name}: {CRASHED}, in attempt {progress.attempts}"))
+        elif (act := self._steps[name].do if is_running else self._steps[name].compensation) is None:
+            await self._save(_without_result(progress.without_attempts(), name))
+        else:
+            begun = replace(progress, attempts=progress.attempts + 1, crashes=progress.crashes + 1, wake_at=0)
+            begun.began_at = progress.began_at or time_after(0)
+            is_suspect = progress.crashes and not self._steps[name].limits.allows_attempt(begun)
+            try:
+                async with suspects if suspects and is_suspect else contextlib.nullcontext():
+                    await self._attempt(name, act, begun)
+            except _Failed as failed:
+                await self._after_failure(name, failed)
+
+    def _next_step(self, progress: Progress) -> str:
+        """The name of the step to execute or undo. Empty: there is none."""
+        if progress.state == RUNNING:
+            return next((name for name in self._steps if name not in progress.results), "")
+        return next(reversed(progress.results), "")
+
+    def _undoing(self, name: str, failure: str, is_impossible: bool = False) -> Progress:
+        """The record with which the undoing begins, after attempts of this step."""
+        has_no_effect = not name or is_impossible or takes_transaction(self._steps[name].do)
+        results = self.progress.results | ({} if has_no_effect else {name: None})
+        failure = self.progress.failure or failure
+        return replace(self.progress.without_attempts(), state=UNDOING, failure=failure, results=results)
+
+    # Runs of other versions.
+
+    async def _require_fitting(self) -> Progress:
+        """The record for the next attempt. If this program must leave the run alone, the record gets the reason."""
+        progress = self.progress
+        try:
+            if obstacle := self._obstacle(progress):
+                raise ConfigurationError(f"{self.stored.key} {obstacle}")
+            completed = self.values.completed(progress)
+        except ConfigurationError as error:
+            if not progress.is_waiting and not seconds_until(progress.wake_at):
+                with contextlib.suppress(OstrakaError):
+                    await self.stored.save(replace(progress, is_waiting=True, error=error_text(error)))
+            raise
+        return replace(completed, is_waiting=False, error="") if progress.is_waiting else completed
+
+    def _obstacle(self, progress: Progress) -> str:
+        """The reason why the steps of this program can't finish the run. Empty: they can."""
+        steps, is_running = self._steps, progress.state == RUNNING
+        begun = [*progress.results, *filter(None, [progress.following] * is_running)]
+        if not (begun == [*steps][: len(begun)] if is_running else steps.keys() >= set(begun)):
+            return (
+                f"has begun the steps {', '.join(begun)}, but this saga has {', '.join(steps)}: "
+                "finish the run with its former steps, and give a changed saga another name"
+            )
+        if is_running:
+            missing = [f"the step {name}" for name in progress.steps if name not in steps and not progress.failure]
+        else:
+            missing = [
+                f"the undo of {name}" for name in begun if name in progress.undos and not steps[name].compensation
+            ]
+        if missing:
+            return f"needs {' and '.join(missing)}, which this program lacks: finish it with a version that has more"
+        if not is_running and begun and progress.crashes >= steps[begun[-1]].limits.crashes:
+            return f"can't undo {begun[-1]}: {CRASHED}, {progress.crashes} times. Mend the undo, and `retry` the run"
+        return ""
+
+    def _with_steps(self, progress: Progress) -> Progress:
+        """The record with the steps of this program. Its earlier steps may count on its later ones."""
+        undos = [name for name, each in self._steps.items() if each.compensation]
+        return replace(
+            progress,
+            following=self._next_step(progress) if progress.state == RUNNING else "",
+            steps=[*dict.fromkeys([*self._steps, *progress.steps])],
+            undos=[*dict.fromkeys([*undos, *progress.undos])],
+        )
+
+    async def _save(self, progress: Progress) -> bool:
+        """Save a record without a new result. Its error is left out if there is no room. See `StoredRun.save`."""
+        try:
+            return await self.stored.save(self._with_steps(progress))
+        except TooLarge:
+            return await self.stored.save(self._with_steps(replace(progress, error="")))
+
+    # Attempts.
+
+    async def _attempt(self, name: str, act: Callable[..., Any], begun: Progress) -> None:
+        """Save the begin of an attempt, since it may kill the process, and make it. Raises `_Failed`."""
+        if await self._save(begun):
+            self._attempt_change = self.progress.change
+            self.stored.require_lock()
+            await (self._execute_in_transaction if takes_transaction(act) else self._execute)(name, act)
+
+    async def _after_failure(self, name: str, failed: _Failed) -> None:
+        """Pause, or begin to undo the run. Raises the error of an undo after its last attempt."""
+        self.stored.require_lock()
+        limits, error = self._steps[name].limits, failed.text(name)
+        progress = replace(self.progress, crashes=0, error=error)
+        if not failed.is_final and limits.allows_attempt(progress):
+            pause = limits.pause(progress)
+            if pause > MAX_LOCKED_PAUSE and not (progress.state == RUNNING and progress.failure):
+                await self._save(replace(progress, wake_at=time_after(pause)))
+            elif await self._save(progress):
+                await self.stored.lock.lost.wait(min(pause, MAX_LOCKED_PAUSE))
+        elif progress.state == RUNNING:
+            while not await self._save(self._undoing(name, error, isinstance(failed.error, Impossible))):
+                continue
+        else:
+            await self._save(replace(progress.without_attempts(), error=error))
+            raise failed.error from failed.error.__cause__
+
+    async def _execute(self, name: str, act: Callable[..., Any]) -> None:
+        """Call a step's function, and save the progress. Raises `_Failed`, OutcomeUnknown."""
+        step, has_grown = self._new_step(name), self.progress.state == RUNNING
+        try:
+            result = await self._call_function(name, act, step)
+        except Exception as error:  # noqa: BLE001 - the steps are the user's.
+            raise _Failed(error) from None
+        try:
+            while not await self.stored.save(self._after(name, step, result), step._writes, has_grown):
+                continue  # The run was cancelled meanwhile. The step's undo needs its result.
+        except OutcomeUnknown:
+            raise
+        except Exception as error:  # noqa: BLE001 - the results are the user's.
+            raise _Failed(error, is_unsaved=True) from None
+
+    async def _execute_in_transaction(self, name: str, act: Callable[..., Any]) -> None:
+        """As `_execute`, but the function's transaction saves the progress."""
+        may_commit, stored = False, self.stored
+
+        @stored.client.transactional
+        async def execute(transaction: AsyncTransaction) -> tuple[AsyncTransaction, Progress]:
+            nonlocal may_commit
+            may_commit = False
+            await transaction.require(stored.lock)
+            step = self._new_step(name)
+            result = await self._call_with_transaction(name, act, step, transaction)
+            for each in step._writes:
+                await (transaction.put(each.key, each.value) if isinstance(each, Put) else transaction.delete(each.key))
+            if (progress := await stored.put_in(transaction, self._after(name, step, result))) is None:
+                raise NotOwner(f"another process has changed {stored.key}")
+            may_commit = True
+            return transaction, progress
+
+        try:
+            committed, progress = await execute()
+        except Exception as error:
+            if may_commit and isinstance(error, OutcomeUnknown) and not isinstance(error, SelfConflict):
+                raise  # The commit needs this lock. So the lock's next owner finds the outcome in the record.
+            if may_commit and isinstance(error, NotSupported):
+                raise  # An upgrade of the members can end this, so it is no reason to undo the saga.
+            raise _Failed(error) from None
+        stored.revision, stored.progress = committed.revision, progress
+
+    async def _call_with_transaction(
+        self, name: str, act: Callable[..., Any], step: Step, transaction: AsyncTransaction
+    ) -> Any:
+        if self._thread is None:
+            return await self._call_function(name, act, step, transaction)
+        if not is_async(act):
+            return await self._call_function(name, act, step, Transaction(transaction, self._thread))
+        calls = transaction._calls
+        transaction._calls = cast(Calls, ForwardedCalls(calls))
+        try:
+            return await self._call_function(name, act, step, transaction)
+        finally:
+            transaction._calls = calls
+
+    async def _call_function(self, name: str, act: Callable[..., Any], step: Step, *more: object) -> Any:
+        self._call = StepCall(None if self._thread is None else self._thread.thread, act, step, *more)
+        return await self._call.result(self._steps[name].limits.timeout)
+
+    def _new_step(self, name: str) -> Step:
+        progress, stored = self.progress, self.stored
+        data, results = self.values.value(progress, DATA), self.values.results(progress)
+        result, is_undo = results.pop(name, None), progress.state == UNDOING
+        return Step(f"{stored.key}/{name}", data, results, result, stored.lock.token, progress.attempts, is_undo)
+
+    def _after(self, name: str, step: Step, result: Any) -> Progress:
+        """The record after a step, or after its undoing. Raises TypeError or ValueError if it can't be saved."""
+        progress = replace(self.progress.without_attempts(), wake_at=time_after(step._sleep) if step._sleep else 0)
+        if progress.state == UNDOING:
+            return _without_result(progress, name)
+        progress = self.values.with_value(self.values.with_value(progress, DATA, step.data), name, result)
+        return self._with_steps(replace(progress, state=UNDOING, wake_at=0) if progress.failure else progress)
+
+
+def _without_result(progress: Progress, name: str) -> Progress:
+    results, tagged = ({key: each[key] for key in each if key != name} for each in (progress.results, progress.tagged))
+    return replace(progress, results=results, tagged=tagged)

@@ -1,0 +1,170 @@
+"""The record of one run in the database, with its lock.
+
+The owner of the lock writes the record. Others may only cancel or retry the run. The owner notices that at its next
+write, and decides again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.client import (
+    AsyncClient,
+    AsyncElection,
+    AsyncLock,
+    AsyncTransaction,
+    CreateRevision,
+    Delete,
+    Get,
+    ModRevision,
+    Put,
+    Txn,
+    Value,
+)
+from ostraka.client.connections.outcomes import after_effect, is_temporary
+from ostraka.client.locks import wait_for_any, wait_for_event
+from ostraka.errors import Interrupted, KeyNotFound, NoSpace, OstrakaError, OutcomeUnknown, Refused
+from ostraka.recipes.base import MAX_FAILURE_BYTES, RESTART_PAUSE, RETRY_PAUSE, commit, seconds_until
+from ostraka.recipes.saga_records import RUNNING, Progress, decode, encode
+
+FAILURE_ROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
+
+
+class Busy(Exception):
+    """Another process holds the lock of a run."""
+
+
+class LockOrNothing(AsyncLock):
+    """A lock that raises `Busy` instead of waiting. Otherwise all workers would wait for the same runs."""
+
+    async def acquire(self, timeout: float | None = None) -> None:
+        await self._require_free()  # This saves the writes, unless two workers come at the same time.
+        await super().acquire(timeout)
+
+    async def _await_turn(self) -> int:
+        await self._require_free()
+        return await super()._await_turn()
+
+    async def _require_free(self) -> None:
+        owner = await AsyncElection(self._calls, self.name, self._ttl, None).leader()  # Both have the same keys.
+        if owner is not None and owner.key != self.key:
+            raise Busy
+
+
+class StoredRun:
+    """The reads and writes of one record."""
+
+    def __init__(self, client: AsyncClient, key: str, lock: AsyncLock) -> None:
+        self.client: Final = client
+        self.key: Final = key
+        self.lock: Final = lock
+        self.progress = Progress()  # As it is in the database.
+        self.revision = 0  # The revision of the record; 0: there is none yet.
+        # Only the server knows its limit. A request that reads from `key` up to here leaves room for later saves.
+        self._padded_end: Final = key.encode() + bytes(FAILURE_ROOM + 2 * len(lock.name) + 200)
+
+    async def load(self) -> bool:
+        """Read the record. Returns False if there is none."""
+        found = await self.client.get(self.key)
+        if found is not None:
+            self.revision, self.progress = found.mod_revision, decode(found.value)
+        return found is not None
+
+    async def create(self, progress: Progress) -> None:
+        """Write the first record without the lock, unless there is one."""
+        txn = self.client.txn().when(ModRevision(self.key) == 0).then(Put(self.key, _changed(progress)))
+        await txn.otherwise(Get(self.key, self._padded_end, keys_only=True)).commit()
+
+    async def edit(self, change: Callable[[Progress], Progress]) -> Progress:
+        """Apply a function without the lock, until it changes nothing. Returns the record. Raises KeyNotFound."""
+        is_doubtful = False
+        while True:
+            with after_effect(f"{self.key} may have been changed") if is_doubtful else contextlib.nullcontext():
+                try:
+                    if not await self.load():
+                        raise KeyNotFound(f"there is no run {self.key}: `ostraka saga` lists the runs")
+                except (ValueError, msgspec.DecodeError) as error:
+                    raise Refused(f"{self.key} is not the record of a run, and was not changed: {error}") from None
+                if (changed := change(self.progress)) == self.progress:
+                    return changed
+                txn = Txn().when(ModRevision(self.key) == self.revision).then(Put(self.key, encode(changed)))
+                done, was_repeated = await commit(self.client, txn)
+            if done.succeeded:
+                return changed
+            is_doubtful |= was_repeated
+
+    async def sleep(self) -> None:
+        """Wait until the run wakes up, or until its record changes, because it may be cancelled."""
+        if seconds := seconds_until(self.progress.wake_at):
+            await wait_for_any(asyncio.sleep(seconds), self._await_change())
+
+    async def _await_change(self) -> None:
+        while not self.client._calls.endpoints.closed:
+            try:
+                found = await self.client.range(self.key, keys_only=True)
+                if [each.mod_revision for each in found.kvs] != [self.revision]:
+                    return
+                await wait_for_event(self.client._calls, found.revision, self.key, puts=True)
+            except OstrakaError:  # The outage may end before the sleep does.
+                await asyncio.sleep(RESTART_PAUSE)
+
+    def require_lock(self) -> None:
+        if self.lock.lost.is_set():
+            raise Interrupted(f"another process continues {self.key}, since the lock is lost: {self.lock.lost.reason}")
+
+    async def put_in(self, transaction: AsyncTransaction, progress: Progress) -> Progress | None:
+        """Write the record in a transaction, and return it. None: another process has written it."""
+        end = self._padded_end if self.progress.state == RUNNING else None
+        found = (await transaction.range(self.key, end, keys_only=True)).kvs
+        if next((each.mod_revision for each in found if each.key == self.key.encode()), 0) != self.revision:
+            return None
+        await transaction.put(self.key, record := _changed(progress))
+        return decode(record)
+
+    async def save(self, progress: Progress, writes: Sequence[Put | Delete] = (), has_grown: bool = False) -> bool:
+        """Write the record and a step's writes in one transaction. `has_grown`: it must leave room for a failure.
+
+        Returns False, and loads the record instead, if the run was started, cancelled or retried meanwhile.
+        Raises Interrupted if the lock is lost: then another process continues the saga.
+        """
+        value = _changed(progress)
+        txn = self.client.txn().when(
+            CreateRevision(self.lock.key) == self.lock.token, ModRevision(self.key) == self.revision
+        )
+        if has_grown:  # Only the server knows its limit.
+            txn = txn.when(Value(self.lock.key) != bytes(FAILURE_ROOM))
+        txn = txn.then(Put(self.key, value), *writes)
+        unknown: OutcomeUnknown | None = None
+        while True:  # The repetition is safe, since it compares the record's revision.
+            try:
+                done = await txn.commit()
+                found = None if done.succeeded else await self.client.get(self.key)
+                break
+            except OstrakaError as error:
+                if not is_temporary(error) or self.client._calls.endpoints.closed:
+                    raise error if unknown is None or isinstance(error, NoSpace) else unknown from None
+                unknown = error if isinstance(error, OutcomeUnknown) else unknown
+            self.require_lock()
+            await asyncio.sleep(RETRY_PAUSE)
+        if done.succeeded:
+            self.revision, self.progress = done.revision, decode(value)
+            return True
+        if found is not None and found.mod_revision != self.revision:
+            stored = decode(found.value)
+            is_saved = stored.change == decode(value).change  # An attempt with an unknown outcome was executed.
+            if is_saved or (stored.change == self.progress.change if self.revision else unknown is None):
+                self.revision, self.progress = found.mod_revision, stored
+                return is_saved
+        written = "this step may have been written" if unknown else "nothing of this step was written"
+        raise Interrupted(f"another process continues {self.key}: {written}")
+
+
+def _changed(progress: Progress) -> bytes:
+    return encode(replace(progress, change=secrets.token_hex(8)))

@@ -1,0 +1,164 @@
+"""The data and results in the record of a run. Steps get them only from there, so a resumed run equals a first one.
+
+Each value is stored as JSON, by the codec of its annotation. If it would not return from that as it was, it is also
+stored with the names of its types: see `model.tagged`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from contextlib import suppress
+from typing import Any, Final, get_args
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.client import typed_json
+from ostraka.client.typed_json import Codec
+from ostraka.errors import ConfigurationError
+from ostraka.model.shapes import Shape, field_names, set_field
+from ostraka.model.tagged import decode_tagged, encode_tagged
+from ostraka.recipes.saga_records import DATA, Progress
+
+
+class RecordValues:
+    """Reads and writes the values of one run with the classes of this program."""
+
+    def __init__(self, key: str, types: dict[str, Any], home: str) -> None:
+        """`types`: the annotations of the data and of each result. `home`: the module of the steps."""
+        self._key: Final = key
+        self._types: Final = types
+        self._home: Final = home
+
+    def _codec(self, name: str) -> Codec:
+        return Codec(self._types.get(name, Any))
+
+    # Writing.
+
+    def first(self, data: Any) -> Progress:
+        """The first record of a run, with data of the declared type. Raises TypeError or ValueError."""
+        if self._types[DATA] is not Any:
+            codec, converted = self._codec(DATA), typed_json.decode(typed_json.encode(data), self._types[DATA])
+            try:
+                data = codec.decode(codec.encode(data))
+            except (TypeError, ValueError):
+                if _lacks_classes(data, converted):
+                    raise
+        return self.with_value(Progress(), DATA, data)
+
+    def with_value(self, progress: Progress, name: str, value: Any) -> Progress:
+        """A record with this result or data. Raises TypeError or ValueError if it would not return as it is."""
+        shape, codec = Shape(value), self._codec(name)
+        replaced = _json(progress, DATA) if name == DATA and progress.data is not None else None
+        refusal: Exception | None = None
+        try:
+            json = codec.encode(value, replaced)
+        except (TypeError, ValueError) as error:
+            json, refusal = typed_json.encode(value), error
+        is_exact = refusal is None and shape.is_restored(value, codec.decode(json))
+        # A value keeps its encoding if that may hold fields of another version.
+        if name in progress.tagged or not (is_exact or (replaced and _has_unknown_fields(codec, replaced))):
+            with suppress(TypeError):  # One of its classes can't be named.
+                return _stored(progress, name, json, encode_tagged(value, self._home), _fits(value, codec, json))
+        if refusal is None:
+            return _stored(progress, name, json)
+        if self._types.get(name, Any) is Any:
+            raise TypeError(f"{refusal}; declare its class with data_type=, or annotate the step's result")
+        raise refusal
+
+    def completed(self, progress: Progress) -> Progress:
+        """A record with the defaults of new fields, so that all attempts see the same. Raises ConfigurationError."""
+        for name in (DATA, *progress.results):
+            value, json, is_typed = self.value(progress, name), _json(progress, name), name in progress.typed
+            with suppress(TypeError, ValueError):  # `value` has accepted it without its annotation.
+                if name in progress.tagged:
+                    progress = _stored(progress, name, json, encode_tagged(value, self._home), is_typed)
+                else:
+                    progress = _stored(progress, name, self._codec(name).completed(json))
+        return progress
+
+    # Reading.
+
+    def results(self, progress: Progress) -> dict[str, Any]:
+        """New copies of all results. Raises ConfigurationError."""
+        return {name: self.value(progress, name) for name in progress.results}
+
+    def value(self, progress: Progress, name: str) -> Any:
+        """A new copy of a result or of the data. Raises ConfigurationError, since a step would fail with a dict."""
+        try:
+            return self._from_tagged(progress, name) if name in progress.tagged else self._from_json(progress, name)
+        except Exception as error:  # noqa: BLE001 - classes and validators are the user's.
+            what = f"has a result of {name} that does not fit its class" if name else "does not fit data_type"
+            raise ConfigurationError(f"{self._key} {what}; new fields need defaults: {error}") from None
+
+    def _from_json(self, progress: Progress, name: str) -> Any:
+        json = _json(progress, name)
+        try:
+            return self._codec(name).decode(json)
+        except (TypeError, ValueError):
+            if name == DATA or name in progress.typed or (json != b"null" and _names_class(self._types.get(name))):
+                raise
+            return msgspec.json.decode(json)  # The step has failed, or an older release has ignored its annotation.
+
+    def _from_tagged(self, progress: Progress, name: str) -> Any:
+        value = decode_tagged(progress.tagged[name], self._home)
+        _add_defaults(value)
+        if name in progress.typed and _lacks_classes(value, self._from_json(progress, name)):
+            return self._codec(name).decode(self._codec(name).encode(value))  # A class has replaced a dict.
+        return value
+
+
+def _json(progress: Progress, name: str) -> bytes:
+    return msgspec.json.encode(progress.data if name == DATA else progress.results[name])
+
+
+def _stored(progress: Progress, name: str, json: bytes, tagged: bytes = b"", is_typed: bool = True) -> Progress:
+    plain = msgspec.json.decode(json)
+    return replace(
+        progress,
+        tagged={key: each for key, each in (progress.tagged | {name: tagged}).items() if each},
+        typed=[each for each in progress.typed if each != name] + [name] * is_typed,
+        **({"data": plain} if name == DATA else {"results": progress.results | {name: plain}}),
+    )
+
+
+def _fits(value: Any, codec: Codec, json: bytes) -> bool:
+    """True if a value fits its annotation. Python does not check annotations, so working programs have wrong ones."""
+    try:
+        return not _lacks_classes(value, codec.decode(json))
+    except (TypeError, ValueError):
+        return False
+
+
+def _has_unknown_fields(codec: Codec, json: bytes) -> bool:
+    known = codec.encode(codec.decode(json))
+    return codec.with_unknown_fields(known, json) != known
+
+
+def _names_class(annotation: Any) -> bool:
+    """True if an annotation contains a dataclass, a Struct or a model."""
+    if isinstance(annotation, type):
+        return typed_json.is_model(annotation) or field_names(annotation) is not None
+    return any(map(_names_class, get_args(annotation)))
+
+
+def _lacks_classes(value: Any, declared: Any) -> bool:
+    """True if the value of the declared type has instances of a class, and this value has none of that class."""
+    own, needed = ({kind for level in Shape(each).types for kind in level} for each in (value, declared))
+    return any(_names_class(kind) and not any(issubclass(each, kind) for each in own) for kind in needed)
+
+
+def _add_defaults(value: Any) -> None:
+    """Give all dataclasses in a tagged value their new fields. Raises AttributeError for one without a default."""
+    for field in dataclasses.fields(value) if dataclasses.is_dataclass(type(value)) else ():
+        if not hasattr(value, field.name):
+            if field.default_factory is not dataclasses.MISSING:
+                set_field(value, field.name, field.default_factory())
+            elif field.default is not dataclasses.MISSING:
+                set_field(value, field.name, field.default)
+    if isinstance(value, dict | list | tuple):
+        parts = list(value.values() if isinstance(value, dict) else value)
+    else:
+        parts = [getattr(value, name) for name in field_names(type(value)) or ()]
+    for part in parts:
+        _add_defaults(part)

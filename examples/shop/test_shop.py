@@ -1,5 +1,6 @@
-"""Three replicas of the shop lose and repeat nothing, while members and replicas are killed under load."""
+"""The replicas of the shop lose and repeat nothing, while they are killed or replaced under load."""
 
+import importlib.util
 import json
 import os
 import socket
@@ -8,7 +9,8 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
+from dataclasses import replace
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from random import Random
@@ -21,18 +23,34 @@ from shop.app import Mail, Order, Payment, Product, checkout
 
 STOCK = {"tea": 100_000, "cups": 10}
 CUSTOMERS = 4
+FIRST_VERSION = Path(__file__).parent
+INVOICE = """
+@checkout.step
+async def invoice(step: Step[Purchase], t: AsyncTransaction) -> None:
+    await t.put(f"invoices/{step.data.id}", step.data.note)
+"""
+SECOND_VERSION = {
+    "import asdict, dataclass": ", field",
+    "    quantity: PositiveInt\n": '    note: str = field(default="", kw_only=True)\n',
+    '= "reserved"\n': "    buyer: str | None = None\n",
+    "Order(**asdict(step.data),": " buyer=step.data.customer,",
+    'indexes=["customer"': ', "buyer"',
+    "orders.find(customer=customer)\n": INVOICE,
+}
+"""The text that the second version adds after these parts of app.py. `buyer` is the new name of `customer`."""
 
 
 class Replica:
     def __init__(self, endpoints):
         self.socket = socket.create_server(("127.0.0.1", 0))
         self.environment = os.environ | {"OSTRAKA_ENDPOINTS": ",".join(endpoints)}
+        self.orders = []  # The orders in its answers.
         self.start()
 
-    def start(self):
+    def start(self, version=FIRST_VERSION):
         port = self.socket.fileno()
         command = [sys.executable, "-m", "uvicorn", "app:app", "--fd", str(port), "--log-level", "warning"]
-        self.process = subprocess.Popen(command, cwd=Path(__file__).parent, env=self.environment, pass_fds=[port])
+        self.process = subprocess.Popen(command, cwd=version, env=self.environment, pass_fds=[port])
 
     def kill(self):
         self.process.kill()
@@ -42,12 +60,15 @@ class Replica:
         """The status of the answer. None: there is none."""
         with suppress(OSError, HTTPException), closing(HTTPConnection(*self.socket.getsockname(), 60)) as connection:
             connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
-            return connection.getresponse().status
+            answer = connection.getresponse()
+            if (path, answer.status) == ("/orders", 200):
+                self.orders.append(json.load(answer))
+            return answer.status
 
 
 @pytest.fixture
-def replicas(ostraka_cluster):
-    started = [Replica(ostraka_cluster.endpoints) for _ in range(3)]
+def replicas(ostraka_cluster, request):
+    started = [Replica(ostraka_cluster.endpoints) for _ in range(getattr(request, "param", 3))]
     yield started
     for replica in started:
         replica.kill()
@@ -61,8 +82,12 @@ def until(condition):
         time.sleep(0.1)
 
 
-def order_under_faults(cluster, replicas):
-    """The last status of each order, by its id."""
+@contextmanager
+def customers_order(replicas):
+    """Gives the last status of each order, by its id."""
+    for name, stock in STOCK.items():
+        while replicas[0].post("/products", name=name, cents=3000, stock=stock) not in (200, 409):
+            assert replicas[0].process.poll() is None
     answers, is_over = {}, threading.Event()
 
     def order(customer):
@@ -71,34 +96,85 @@ def order_under_faults(cluster, replicas):
             key = UUID(int=dice.getrandbits(128))
             body = {"customer": str(customer), "product": dice.choice(["tea", *STOCK]), "quantity": dice.randint(1, 4)}
             for _ in range(dice.randint(1, 2)):  # Some requests are repeated. Workers must finish the others.
-                answers[key] = dice.choice(replicas).post("/orders", id=str(key), **body)
-
-    def await_orders():
-        before = [*answers.values()].count(200)
-        until(lambda: [*answers.values()].count(200) >= before + 3)
+                answers[key] = dice.choice(replicas).post("/orders", id=str(key), note=key.hex, **body)
 
     with ThreadPoolExecutor(CUSTOMERS) as threads:
         customers = threads.map(order, range(CUSTOMERS))
         try:
-            for member, replica in zip(cluster.nodes, replicas, strict=True):
-                await_orders()
-                cluster.kill(member)
-                replica.kill()
-                replica.start()
-                await_orders()
-                cluster.restart()
+            yield answers
         finally:
             is_over.set()
         list(customers)  # Raises their errors.
-    return answers
+
+
+def await_orders(replica):
+    before = len(replica.orders)
+    until(lambda: len(replica.orders) >= before + 2)
 
 
 def test_stock_orders_payments_and_mails_agree(ostraka_cluster, replicas):
-    client = ostraka_cluster.client(timeout=30)
-    for name, stock in STOCK.items():
-        while replicas[0].post("/products", name=name, cents=3000, stock=stock) not in (200, 409):
-            assert replicas[0].process.poll() is None
-    answers = order_under_faults(ostraka_cluster, replicas)
+    with customers_order(replicas) as answers:
+        for member, replica in zip(ostraka_cluster.nodes, replicas, strict=True):
+            await_orders(replica)
+            ostraka_cluster.kill(member)
+            replica.kill()
+            replica.start()
+            await_orders(replica)
+            ostraka_cluster.restart()
+    require_agreement(ostraka_cluster.client(timeout=30), answers)  # The last member is still starting.
+
+
+@pytest.fixture
+def second(tmp_path):
+    """The module of the second version, which is in `tmp_path`."""
+    source = (FIRST_VERSION / "app.py").read_text()
+    for part, addition in SECOND_VERSION.items():
+        assert part in source
+        source = source.replace(part, part + addition)
+    (tmp_path / "app.py").write_text(source)
+    specification = importlib.util.spec_from_file_location("app", tmp_path / "app.py")
+    module = importlib.util.module_from_spec(specification)
+    specification.loader.exec_module(module)
+    return module
+
+
+def deploy(replicas, version):
+    for replica in replicas:
+        replica.kill()
+        replica.start(version)
+        await_orders(replica)
+
+
+@pytest.mark.parametrize("replicas", [2], indirect=True)
+def test_a_deploy_and_its_rollback_lose_no_field_and_skip_no_step(ostraka_cluster, replicas, second, tmp_path):
+    client = ostraka_cluster.client()
+    orders = client.collection("orders", second.Order, key="id", indexes=["customer", "buyer"])
+    late = second.Purchase(UUID(int=1), "ann", "tea", 1, note=UUID(int=1).hex)
+    with customers_order(replicas) as answers:
+        await_orders(replicas[0])
+        deploy(replicas, tmp_path)
+        orders.rewrite("copy-customer", lambda order: replace(order, buyer=order.customer))
+        renamed = {order.id: order.customer for order in orders.scan()}
+        deploy(replicas, FIRST_VERSION)
+        second.checkout.start(client, str(late.id), late)  # As by a replica just before its end.
+        client.collection("orders", Order, key="id").rewrite("by-the-first-version", replace)
+    until(lambda: {run.state for run in checkout.runs(client)} <= {"done", "undone", "waiting"})
+    assert checkout.status(client, str(late.id)).state == "waiting"
+    replicas[0].kill()
+    replicas[0].start(tmp_path)  # It gets no requests, and finishes the waiting runs.
+    require_agreement(client, answers)
+
+    noted = {UUID(order["id"]) for replica in replicas for order in replica.orders if order.get("note")}
+    assert noted and all(orders.get(key).note == key.hex for key in {late.id, *noted})
+    for order in orders.scan():
+        if order.note and order.state == "paid":
+            invoice = client.get(f"invoices/{order.id}")
+            assert (invoice.value.decode(), invoice.version) == (order.id.hex, 1)
+    found = {order.id: buyer for buyer in set(renamed.values()) for order in orders.find(buyer=buyer)}
+    assert found.items() >= renamed.items()
+
+
+def require_agreement(client, answers):
     until(lambda: {run.state for run in checkout.runs(client)} <= {"done", "undone"})
     until(lambda: not Queue(client, "mails").length() and client.get_prefix("revenue/").kvs)
 

@@ -47,7 +47,6 @@ from ostraka.recipes.saga_steps import (
     is_async,
     takes_transaction,
 )
-from ostraka.recipes.saga_store import FAILURE_ROOM as FAILURE_ROOM
 from ostraka.recipes.saga_store import Busy, LockOrNothing, StoredRun
 from ostraka.recipes.saga_worker import SagaWorker
 

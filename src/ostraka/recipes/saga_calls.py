@@ -35,7 +35,7 @@ class StepCall:
         self._thread: Final = None if uses_greenlets() else thread  # All greenlets can have only one loop.
         self._step: Final = step
         self._awaiting: asyncio.Task[Any] | None = None
-        self.is_async: Final = is_async(act)
+        self.is_in_thread = not is_async(act)  # True until an ordinary function has returned.
         self.task: Final = asyncio.create_task(self._call(partial(act, step, *more)))
         self.task.add_done_callback(_mark_retrieved)
 
@@ -54,17 +54,22 @@ class StepCall:
 
     def _cancel(self) -> None:
         self._step.cancelled.set()
-        if self._awaiting is not None:
+        if self._awaiting is self.task:
+            self.task.cancel()
+        elif self._awaiting is not None:
             self._awaiting.get_loop().call_soon_threadsafe(self._awaiting.cancel)
 
     async def _call(self, function: Callable[[], Any]) -> Any:
-        if self.is_async:
+        if not self.is_in_thread:
             return await self._in_loop(function)
         # The loop's own pool has few threads. Slow steps would delay the others, and the lookups of members' names.
         thread = ThreadPoolExecutor(1, "ostraka-step")
         running = thread.submit(contextvars.copy_context().run, _in_thread, function)
         thread.shutdown(wait=False)
-        result = await asyncio.wrap_future(running)
+        try:
+            result = await asyncio.wrap_future(running)
+        finally:
+            self.is_in_thread = not running.done()
         return await self._in_loop(lambda: result) if inspect.isawaitable(result) else result
 
     async def _in_loop(self, function: Callable[[], Any]) -> Any:

@@ -82,12 +82,14 @@ class Run:
             calls, call = self.stored.client._calls, self._call
             if calls.open:  # Otherwise the lock expires.
                 releasing = calls.in_background(self._release())
-                if call is None or call.task.done() or call.is_async:
+                if call is None or not call.is_in_thread:
                     await asyncio.wait([releasing])
 
     async def _release(self) -> None:
         if self._call is not None:
             await asyncio.wait([self._call.task])
+            if self._call.is_in_thread:
+                return  # The event loop ends before the thread, so the lock must expire.
         if self.progress.change == self._attempt_change:  # A deploy must not use up the attempts that it interrupts.
             with contextlib.suppress(OstrakaError, TimeoutError):
                 async with asyncio.timeout(REVOKE_TIMEOUT):

@@ -8,7 +8,7 @@
 """
 
 from ostraka.client.typed_json.codec import Codec
-from ostraka.client.typed_json.plain import decode, encode, require_kept
+from ostraka.client.typed_json.plain import decode, encode
 from ostraka.model.declarations import is_model
 
-__all__ = ["Codec", "decode", "encode", "is_model", "require_kept"]
+__all__ = ["Codec", "decode", "encode", "is_model"]

@@ -375,15 +375,26 @@ def rows_at_revision(
 ) -> Iterator[bytes]:
     """The rows of the keys in a range at an earlier revision, in the order of keys."""
     last = encode_change_id(revision, 0xFFFFFFFF)
-    row: bytes | None
     for newest in last_changes(table, key, range_end, reverse):
-        row = newest
-        while row is not None and row[_CHANGE_ID:_LINKS] > last:
-            row = _earlier_row(table, row, last)
+        row = _row_upto(table, newest, last)
         if row and decode_pair(row).version:
             yield row
         elif with_gaps:
             yield GAP
+
+
+def pair_at_revision(table: TableView, newest: bytes, revision: int) -> KeyValue | None:
+    """The key with this last change, as it was at a revision. None if it did not exist then."""
+    row = _row_upto(table, newest, encode_change_id(revision, 0xFFFFFFFF))
+    pair = decode_pair(row) if row else None
+    return pair if pair is not None and pair.version else None
+
+
+def _row_upto(table: TableView, row: bytes | None, last: bytes) -> bytes | None:
+    """The last change of this row's key whose id is not above `last`."""
+    while row is not None and row[_CHANGE_ID:_LINKS] > last:
+        row = _earlier_row(table, row, last)
+    return row
 
 
 def last_changes(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
@@ -456,7 +467,7 @@ def read_in_pieces(
     if query.count_only and known_count is not None:
         return RangeDone(revision, count=known_count)
     past = query.revision if 0 < query.revision < revision else 0
-    reverse = known_count is not None and _wants_last_keys(query)
+    reverse = known_count is not None and wants_last_keys(query)
     if past:
         found = rows_at_revision(table, query.key, query.range_end, past, reverse, with_gaps=True)
     else:
@@ -464,27 +475,24 @@ def read_in_pieces(
     wanted = UNLIMITED_ROWS
     if query.count_only:
         wanted = 0
-    elif reverse or is_limited_before_sorting(query):
+    elif is_limited_before_sorting(query) or (known_count is not None and ends_at_limit(query)):
         wanted = query.limit + 1  # The additional key tells whether more exist.
     filtered, by_value = is_filtered(query), query.sort_target == SortTarget.VALUE
     pairs: list[KeyValue] = []
     count = size = 0
     left = rows_per_piece
     for row in found:
-        if row and count < wanted:
+        if row and len(pairs) < wanted:
             pair = decode_pair(row)
             if not filtered or matches_filters(query, pair):
                 if query.keys_only and not by_value:
                     pair = msgspec.structs.replace(pair, value=b"")
                 size += PAIR_BYTES + len(pair.key) + len(pair.value)
                 pairs.append(pair)
-                if (
-                    query.limit > 0 and len(pairs) > 2 * query.limit + _SPARE_PAIRS
-                ):  # The others can't be in the result.
-                    _sort(query, pairs)
-                    del pairs[query.limit + 1 :]
+                if query.limit > 0 and len(pairs) > 2 * query.limit + _SPARE_PAIRS:
+                    keep_candidates(query, pairs)
                     size = sum([PAIR_BYTES + len(each.key) + len(each.value) for each in pairs])
-        elif known_count is not None and count >= wanted:
+        elif known_count is not None and len(pairs) >= wanted:
             break
         count += bool(row)
         left -= 1 + len(row) // BYTES_PER_ROW_COST
@@ -535,9 +543,13 @@ def is_limited_before_sorting(query: Range) -> bool:
     return query.limit > 0 and query.sort_order == SortOrder.NONE and not is_filtered(query)
 
 
-def _wants_last_keys(query: Range) -> bool:
-    is_backwards = query.sort_order == SortOrder.DESCEND and query.sort_target == SortTarget.KEY
-    return is_backwards and query.limit > 0 and not is_filtered(query)
+def ends_at_limit(query: Range) -> bool:
+    """True if a scan has the result as soon as it has passed the limit. It must go backwards if `wants_last_keys`."""
+    return is_limited_before_sorting(query) or (query.limit > 0 and query.sort_target == SortTarget.KEY)
+
+
+def wants_last_keys(query: Range) -> bool:
+    return query.limit > 0 and query.sort_order == SortOrder.DESCEND and query.sort_target == SortTarget.KEY
 
 
 def matches_filters(query: Range, pair: KeyValue) -> bool:
@@ -554,6 +566,12 @@ def matches_filters(query: Range, pair: KeyValue) -> bool:
 def _sort(query: Range, pairs: list[KeyValue]) -> None:
     if query.sort_order != SortOrder.NONE or query.sort_target != SortTarget.KEY:
         pairs.sort(key=_SORT_KEYS[query.sort_target], reverse=query.sort_order == SortOrder.DESCEND)
+
+
+def keep_candidates(query: Range, pairs: list[KeyValue]) -> None:
+    """Sort the pairs, and drop those that can't be within the limit. One more stays, which tells that more exist."""
+    _sort(query, pairs)
+    del pairs[query.limit + 1 :]
 
 
 def sorted_and_limited(query: Range, pairs: list[KeyValue], revision: int, count: int) -> RangeDone:

@@ -739,15 +739,17 @@ class ReadAt(msgspec.Struct, frozen=True, gc=False):
 
     query: Range
     timestamp: Timestamp
+    backwards: bool = False  # Begin with the last key. Nodes before version 13 ignore it.
 
 
 class FoundAt(Reply, frozen=True, tag=77):
     """The answer to `ReadAt`, which is final unless one of the `holders` committed at or before the timestamp."""
 
-    kvs: tuple[KeyValue, ...]  # In the order of keys. One more than the limit, if the query neither sorts nor filters.
-    count: int  # The number of all keys in the range, or in its first part.
-    holders: tuple[TxnId, ...]  # Transactions with intents in this range.
+    kvs: tuple[KeyValue, ...]  # At least those that can be within the limit, and one more.
+    count: int  # The number of all keys in the part of the range that was read.
+    holders: tuple[TxnId, ...]  # Transactions with intents in this part.
     next: bytes = b""  # The key at which the unread part of the range begins; empty: all of it was read.
+    before: bytes = b""  # In place of `next` after a read backwards: the end of the unread part.
 
 
 class ReadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -15,7 +15,9 @@ from ostraka.database.commands import Code, Failure, KeyValue, Range, RangeDone
 from ostraka.database.mvcc import (
     BYTES_PER_ROW_COST,
     OPEN_END,
+    ends_at_limit,
     is_limited_before_sorting,
+    wants_last_keys,
     range_error,
     sorted_and_limited,
 )
@@ -116,25 +118,23 @@ def read_snapshot(
 
     The result is `RANGE_TOO_LARGE` as soon as the request's `share` has more than `max_bytes`, or than its own limit.
     """
-    revision, wanted, limited = (
-        snapshot.timestamp,
-        range_of(query.key, query.range_end),
-        is_limited_before_sorting(query),
-    )
+    revision, limited = snapshot.timestamp, ends_at_limit(query)
+    backwards = wants_last_keys(query) and not query.count_only
     pairs: list[KeyValue] = []
     count, pause = 0, MOVE_PAUSE
-    pieces = pieces_of(snapshot.ranges, wanted, at)
+    pieces = pieces_of(snapshot.ranges, range_of(query.key, query.range_end), at)  # The unread ones, in order.
     if not pieces and at < (yield Ask(ledger, ListHeldRanges())).compacted:
         return error_messages.COMPACTED
-    while pieces and (counts or not limited or len(pairs) <= query.limit):
-        group, keys = pieces.pop(0)
-        piece = query
-        if keys != wanted:
-            piece = replace(query, key=keys.start, range_end=keys.end or OPEN_END, limit=0)
-            if limited:  # One key more than the limit tells whether more exist.
-                left = query.limit + 1 - len(pairs)
-                piece = replace(piece, limit=left) if left > 0 else replace(piece, count_only=True)
-        found = yield from _read_piece(ledger, group, snapshot, ReadAt(piece, at))
+    while pieces:
+        is_full = limited and len(pairs) > query.limit  # One key more than the limit tells that more exist.
+        if is_full and not counts:
+            break
+        backwards &= not is_full
+        place = len(pieces) - 1 if backwards else 0
+        group, keys = pieces[place]
+        limit = max(query.limit - len(pairs), 1) if limited else query.limit
+        piece = replace(_within(query, keys), limit=limit, count_only=query.count_only or is_full)
+        found = yield from _read_piece(ledger, group, snapshot, ReadAt(piece, at, backwards))
         if isinstance(found, Failure):
             return found
         if isinstance(found, NotMine):  # The keys have just moved to another group.
@@ -142,24 +142,33 @@ def read_snapshot(
             pause = min(2 * pause, MAX_MOVE_PAUSE)
             snapshot = yield from fresh_snapshot(ledger)
             yield ReadIndex(group)
-            pieces[:0] = pieces_of(snapshot.ranges, keys, at)
+            pieces[place : place + 1] = pieces_of(snapshot.ranges, keys, at)
+            continue
+        if backwards and found.next:  # An older node has begun with the first key. So read all, and sort them.
+            backwards = limited = False
+        pairs += found.kvs
+        count += found.count
+        size = size_of(found.kvs)
+        if not share.add(size) or share.used > max_bytes:
+            return RANGE_TOO_LARGE
+        if rest := found.next or found.before:
+            pieces[place] = group, KeyRange(found.next or keys.start, found.before or keys.end)
         else:
-            pairs += found.kvs
-            count += found.count
-            size = size_of(found.kvs)
-            if not share.add(size) or share.used > max_bytes:
-                return RANGE_TOO_LARGE
-            if found.next:
-                pieces.insert(0, (group, KeyRange(found.next, keys.end)))
-            share.rows += 1 + found.count + size // BYTES_PER_ROW_COST
-            if found.next or share.rows > ROWS_PER_TURN:
-                share.rows = 0
-                yield Pause(0)  # Let other requests run.
+            del pieces[place]
+        share.rows += 1 + found.count + size // BYTES_PER_ROW_COST
+        if rest or share.rows > ROWS_PER_TURN:
+            share.rows = 0
+            yield Pause(0)  # Let other requests run.
     if query.count_only:
         return RangeDone(revision, count=count)
-    if limited:
+    if is_limited_before_sorting(query):
         del pairs[query.limit + 1 :]
     return sorted_and_limited(query, pairs, revision, count)
+
+
+def _within(query: Range, keys: KeyRange) -> Range:
+    """The query for a part of its range."""
+    return replace(query, key=keys.start, range_end=keys.end or OPEN_END) if query.range_end else query
 
 
 def _read_piece(
@@ -183,12 +192,13 @@ def read_keys(group: GroupId, query: ReadKeys) -> Work[FoundKeys]:
     return found
 
 
-def read_page(ledger: GroupId, start: bytes, at: Timestamp, end: bytes = b"") -> Work[FoundAt | Failure]:
-    """Read the next keys before `end`, if any, at an existing timestamp. After the last page, `next` is empty."""
+def read_page(ledger: GroupId, query: Range) -> Work[FoundAt | Failure]:
+    """Read or count the first keys of a range at an existing revision. After the last page, `next` is empty."""
+    at, (start, end) = query.revision, range_of(query.key, query.range_end)
     snapshot = yield from snapshot_since(ledger, at)
     while True:
-        group, keys = pieces_of(snapshot.ranges, KeyRange(start or b"\0", end), at)[0]
-        found = yield from _read_piece(ledger, group, snapshot, ReadAt(Range(keys.start, keys.end or OPEN_END), at))
+        group, keys = pieces_of(snapshot.ranges, KeyRange(start, end), at)[0]
+        found = yield from _read_piece(ledger, group, snapshot, ReadAt(_within(query, keys), at))
         if not isinstance(found, NotMine):
             return (
                 found if isinstance(found, Failure) or found.next or keys.end == end else replace(found, next=keys.end)

@@ -37,7 +37,7 @@ from ostraka.database.mvcc import (
     UNLIMITED_ROWS,
     current_rows,
     decode_pair,
-    is_limited_before_sorting,
+    ends_at_limit,
     read_in_pieces,
     revision_error,
     rows_at_revision,
@@ -89,9 +89,6 @@ CLIENT_CHECK_INTERVAL: Final = 2 * MILLISECOND
 
 MAX_PINNED_READS: Final = 8
 """Maximum number of long reads at the same time. Each holds a pinned view of the table, and the rows found so far."""
-
-MAX_PAGES_BETWEEN: Final = 8
-"""Maximum number of pages whose keys are read to find the count of a later page. More members than this are rare."""
 
 RANGE_TOO_LARGE: Final[Refusal] = (
     Status.RESOURCE_EXHAUSTED,
@@ -371,7 +368,7 @@ class _RangeRead:
     def _read(self) -> Generator[None, None, bytes | Refusal]:
         member, query = self._member, self._query
         is_uncounted = query.limit > 0 and UNCOUNTED in self.call.head.metadata
-        is_cut_off = query.count_only or is_limited_before_sorting(query)  # Otherwise, all keys are read anyway.
+        is_cut_off = query.count_only or ends_at_limit(query)  # Otherwise, all keys are read anyway.
         overview, counted = yield from self._count(query, is_cut_off and not is_uncounted)
         if overview is None:
             return SERVER_STOPPED
@@ -386,8 +383,6 @@ class _RangeRead:
         visible = self._visible(pinned or table)
         rows = self._rows_per_check(ROWS_PER_TURN // 4 if past else ROWS_PER_TURN)
         try:
-            if pinned is not None and counted is None and is_limited_before_sorting(query):
-                counted = yield from self._count_after_page(visible, overview)
             pieces = read_in_pieces(visible, query, revision, compacted, rows, counted)
             found = yield from self._collect(pieces)
         finally:
@@ -398,7 +393,6 @@ class _RangeRead:
         if isinstance(found, Failure):
             return found.code, found.message
         self.cost += min(found.count if counted is None else len(found.kvs), ROWS_PER_TURN)
-        self._counts.remember(query, found)
         # The fields of a Protobuf message may come in any order. Here the count comes before most of the keys.
         pairs = deque(found.kvs)
         first = member.packer.range_response(found.revision, _take_part(pairs), found.more, found.count)
@@ -426,39 +420,27 @@ class _RangeRead:
     def _count(self, query: Range, is_needed: bool) -> Generator[None, None, tuple[DatabaseStatus | None, int | None]]:
         """The present status of the store, and the number of keys in the range of this query.
 
-        The number is None if it is not needed, or if the keys must be read to count them, as at most earlier revisions.
+        The number is None if it is not needed, or if the keys must be read to count them.
         """
         clock = self._member.host.clock
         until = clock.now() + MAX_TURN_TIME
+        rest, total, first_revision = query.key, 0, 0
         while True:
             overview: DatabaseStatus | None = self._member.query(ReadStatus())
             if overview is None or not is_needed or not query.range_end or self._counts.has_hidden_keys(query):
                 return overview, None
-            revision, is_past = overview.revision, query.revision > 0
-            if is_past and revision_error(query.revision, revision, overview.compact_revision):
+            revision = max(query.revision, 0) or overview.revision
+            if not query.key or revision_error(revision, overview.revision, overview.compact_revision):
                 return overview, None
-            counted = self._counts.count(query, revision)
-            if counted is not None or (is_past and self._counts.present_count(query) is not None):
-                return overview, counted
-            for _ in self._counts.count_blocks(query):
-                if clock.now() >= until:
-                    yield
-                    until = clock.now() + MAX_TURN_TIME
-
-    def _count_after_page(self, pinned: TableView, overview: DatabaseStatus) -> Generator[None, None, int | None]:
-        """The number of keys in the range at an earlier revision, or None if this member served no page shortly before.
-
-        etcd's clients send each request to the next member. So other members have served the pages in between.
-        """
-        query, before = self._query, self._counts.known_before(self._query)
-        if before is None:
-            return None
-        between = Range(before[0], query.key, MAX_PAGES_BETWEEN * query.limit, query.revision, keys_only=True)
-        rows = self._rows_per_check(ROWS_PER_TURN // 4)
-        found = yield from self._collect(
-            read_in_pieces(pinned, between, overview.revision, overview.compact_revision, rows, known_count=0)
-        )
-        return before[1] - len(found.kvs) if isinstance(found, RangeDone) and not found.more else None
+            count, rest = self._counts.count(rest, query.range_end, revision, overview.revision)
+            total, first_revision = total + count, first_revision or revision
+            if not rest:
+                if revision == first_revision:
+                    return overview, total
+                rest, total, first_revision = query.key, 0, 0  # Keys have changed. Now one step counts all blocks.
+            elif clock.now() >= until:
+                yield
+                until = clock.now() + MAX_TURN_TIME
 
     def _collect(
         self, pieces: Generator[int, None, RangeDone | Failure]
@@ -532,11 +514,12 @@ class _StreamedRead(_RangeRead):
         left, until = ROWS_PER_TURN, clock.now() + MAX_TURN_TIME
         for number, row in enumerate(rows, 1):
             if left <= 0 or (number % interval == 0 and clock.now() >= until):
-                if 0 < len(pairs) < wanted:
-                    if not self._send(pairs):
+                ready = len(pairs) if row else len(pairs) - 1  # The last key must come with the header.
+                if ready > 0 and len(pairs) < wanted:
+                    if not self._send(pairs[:ready]):
                         return TOO_MANY_REQUESTS
-                    wanted -= len(pairs)
-                    pairs = []
+                    wanted -= ready
+                    del pairs[:ready]
                 yield
                 left, until = ROWS_PER_TURN, clock.now() + MAX_TURN_TIME
             left -= 1 + len(row) // BYTES_PER_ROW_COST
@@ -570,11 +553,7 @@ class _StreamedRead(_RangeRead):
 
     def _last(self, pairs: list[KeyValue], behind: int) -> bytes:
         """The last part of the reply. Only this part has the fields `more` and `count` of the whole range."""
-        rest, more, left = self._remaining, behind > 0, len(pairs) + behind
-        count = self._keys_sent + left
-        whole = msgspec.structs.replace(rest, key=self._query.key)
-        self._counts.remember(whole, RangeDone(self._store_revision, count=count))
-        self._counts.remember(rest, RangeDone(self._store_revision, tuple(pairs), more, left))
+        more, count = behind > 0, self._keys_sent + len(pairs) + behind
         return pack_stream_part(self._member.packer.range_response(self._store_revision, pairs, more, count))
 
 

@@ -96,11 +96,11 @@ class ShardedKV(KeyspaceKV):
             return self._read_snapshot(rpc, read)
         ledger = keyspace.ledger.local()
         if ledger is None or len(keyspace.groups) < len(keyspace.keyspace.data):
-            may_be_old = bool(read.revision or read.serializable)
+            may_be_old = read.serializable
             if may_be_old not in keyspace.rounds:
                 keyspace.rounds[may_be_old] = ReadRounds(rpc.member.host.clock, partial(self._begin_round, may_be_old))
             keyspace.rounds[may_be_old].add((rpc, read))
-        elif read.revision or read.serializable:
+        elif read.serializable:
             self._answer_points([rpc], [read])
         else:
             self._points.add(rpc, read, ledger.group)
@@ -164,16 +164,18 @@ class ShardedKV(KeyspaceKV):
         return coordinate(rpc, read.as_range, self._reading(rpc, read), response_of)
 
     def _reading(self, rpc: Rpc, read: Read) -> Callable[[int], Work[RangeDone | Failure]]:
-        """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable."""
+        """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable.
+
+        They need a fresh snapshot even at an old revision, because the header shows the present one.
+        """
         keyspace, query = rpc.sharded, read.as_range()
         may_be_old = read.serializable if rpc.level is None else rpc.level.consistency is Consistency.EVENTUAL
         counts = UNCOUNTED not in rpc.call.head.metadata
-        is_local = may_be_old or (query.revision > 0 and not self._access.enabled)
+        at = (max(query.revision, 0) or KNOWN) if may_be_old else 0
 
         def begin(version: int) -> Work[RangeDone | Failure]:
             coordinator = keyspace.coordinator
-            work = coordinator.read(query, max(query.revision, 0) or (KNOWN if may_be_old else 0), counts)
-            return permitted(coordinator.ledger, version, work, is_local)
+            return permitted(coordinator.ledger, version, coordinator.read(query, at, counts), may_be_old)
 
         return begin
 

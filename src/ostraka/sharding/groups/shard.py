@@ -35,7 +35,7 @@ from ostraka.database.commands import (
     Response,
 )
 from ostraka.database.digest import TrackedTable
-from ostraka.database.etcd_enums import SortOrder, SortTarget
+from ostraka.database.key_counts import KeyCounts
 from ostraka.database.results import ResultBudget
 from ostraka.database.txn import holds
 from ostraka.model.ids import GroupId, Index
@@ -107,6 +107,7 @@ from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
 from ostraka.sharding.groups.overlay import Overlay
+from ostraka.sharding.groups.pages import scan_page
 from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_older_versions, read_versions
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
@@ -180,6 +181,7 @@ class Shard(GroupMachine):
         self._saved_state = row
         self._holdings = Holdings(table, self._first_ranges if row is None else ())
         self._locks = Locks(table)
+        self._counts: KeyCounts | None = None  # Until a range is counted, writes need not update them.
         self._resolved = AgingRows(table, b"t")
         newest = next(iter(table.scan(b"h", b"i", reverse=True)), None)
         self._newest: Timestamp = 0 if newest is None else mvcc.decode_pair(newest[1]).mod_revision
@@ -194,6 +196,8 @@ class Shard(GroupMachine):
 
     def _save(self) -> None:
         self._changes.sort(key=_revision)  # Changes of one revision stay in the order of `sub`.
+        if self._counts is not None:
+            self._counts.note_changes(self._changes)
         self._resolved.delete_before(self._state.floor)
         self._sweep(SWEEP_CHANGES_PER_ENTRY)
         self._holdings.save()
@@ -205,7 +209,7 @@ class Shard(GroupMachine):
         state = self._state
         match query:
             case ReadAt():
-                return self._read_at(query.query, query.timestamp)
+                return self._read_at(query)
             case ReadKeys():
                 return self._read_keys(query)
             case ReadChanges():
@@ -258,7 +262,7 @@ class Shard(GroupMachine):
         for key, timestamp in zip(query.keys, query.timestamps, strict=True):
             pairs: tuple[KeyValue, ...] | None = None
             if room > 0 and not self._may_lack_version(key, needed):
-                found = self._unchanged_since(key, timestamp, False) or self._read_at(Range(key), timestamp)
+                found = self._unchanged_since(key, timestamp, False) or self._read_at(ReadAt(Range(key), timestamp))
                 if isinstance(found, FoundAt):
                     pairs = found.kvs
                     room -= len(pairs[0].value) if pairs else 0
@@ -277,42 +281,25 @@ class Shard(GroupMachine):
         newest = max(self._newest, state.floor)
         return ChangePage(changes, upto, state.compacted, newest, bool(self._locks.holders()), rest)
 
-    def _read_at(self, query: Range, timestamp: Timestamp) -> FoundAt | NotMine | Failure:
+    def _read_at(self, ask: ReadAt) -> FoundAt | NotMine | Failure:
+        query, timestamp = ask.query, ask.timestamp
         is_simple = not (query.range_end or query.count_only or query.sort_target or mvcc.is_filtered(query))
         if is_simple and (newest := self._unchanged_since(query.key, timestamp, query.keys_only)):
             return newest
-        rest = self._next_page(query, timestamp) if query.range_end else b""
-        if rest:
-            query = msgspec.structs.replace(query, range_end=rest)
         keys = range_of(query.key, query.range_end)
-        if refused := self._holdings.refusal([keys], READABLE):
+        if refused := self._holdings.refusal([keys], READABLE) or mvcc.range_error(query):
             return refused
-        limited = mvcc.is_limited_before_sorting(query)
-        unsorted = msgspec.structs.replace(
-            query,
-            revision=timestamp,
-            limit=query.limit + 1 if limited else 0,
-            sort_order=SortOrder.NONE,
-            sort_target=SortTarget.KEY,
-            keys_only=query.keys_only and query.sort_target != SortTarget.VALUE,
-        )
-        found = mvcc.read(self._table, unsorted, max(self._newest, timestamp), self._state.compacted)
-        if isinstance(found, Failure):
-            return found
-        return FoundAt(found.kvs, found.count, tuple(sorted(self._locks.writers(keys))), rest)
-
-    def _next_page(self, query: Range, timestamp: Timestamp) -> bytes:
-        """The key at which a range continues after `MAX_ROWS_TO_READ`; empty if it has no more."""
-        if timestamp < self._newest:  # The range may have been much larger then.
-            rows = mvcc.rows_at_revision(self._table, query.key, query.range_end, timestamp)
+        if timestamp < self._state.compacted:
+            return error_messages.COMPACTED
+        if query.count_only:
+            self._counts = self._counts or KeyCounts()
+            end = keys.end or mvcc.OPEN_END
+            count, rest = self._counts.count(self._table, keys.start, end, timestamp, self._newest)
+            found = FoundAt((), count, (), rest)
         else:
-            rows = mvcc.current_rows(self._table, query.key, query.range_end)
-        left = MAX_ROWS_TO_READ
-        for row in rows:
-            if left <= 0:
-                return mvcc.decode_pair(row).key
-            left -= 1 + len(row) // mvcc.BYTES_PER_ROW_COST
-        return b""
+            found = scan_page(self._table, ask, self._newest, MAX_ROWS_TO_READ)
+        holders = self._locks.writers(KeyRange(found.before or keys.start, found.next or keys.end))
+        return msgspec.structs.replace(found, holders=tuple(sorted(holders)))
 
     def _unchanged_since(self, key: bytes, timestamp: Timestamp, keys_only: bool) -> FoundAt | None:
         """A fast path for the most frequent query: one key, whose newest version is not later than the timestamp."""
@@ -616,6 +603,7 @@ class Shard(GroupMachine):
         if refused := self._holdings.arrival_error(command):
             return refused
         self._holdings.hold(command, Holding.OWNED)
+        self._counts = None  # They lack the versions that were loaded or removed while the range was not readable.
         state = self._state
         state.floor = max(state.floor, command.floor)
         state.compact(command.compacted, command.compacted)

@@ -1,0 +1,184 @@
+"""The number of keys in a range at any revision, without reading all of them. Both kinds of keyspace use it.
+
+etcd's replies count all keys of the range, even if the request has a limit. A client that reads page after page, or the
+first page again and again as Kubernetes does, would make the server count them each time.
+
+So the keys are divided into blocks. The first count of a range fills its blocks, and each later creation or deletion of
+a key updates one block. The count of a range is then the sum of its blocks, plus a short scan at each end.
+
+A block's size holds for all revisions since its last creation or deletion. For an earlier revision, the block is read
+once, and the result is cached for the next pages of the same list.
+
+The blocks are only in memory, and differ between replicas. So no command may depend on them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from ostraka.database import mvcc
+from ostraka.model.machine import Change, TableView
+from ostraka.storage.table.table import Table
+
+BLOCK_KEYS = 250
+"""The number of keys in a new block. A block with more than twice as many is divided when it must be read."""
+
+MIN_BLOCK_KEYS = 16
+"""A range with fewer keys gets no block of its own, since clients may count very many such ranges."""
+
+BLOCKS_PER_SUM = 32
+"""The number of unchanged blocks that are added up at once."""
+
+MAX_CACHED_COUNTS = 100_000
+"""Maximum number of cached counts of blocks at earlier revisions. Above it, all are dropped."""
+
+_UNCOUNTED: Final = 1 << 63
+"""The revision from which the size of an uncounted block holds: later than all others."""
+
+
+class _Scan(NamedTuple):
+    """The result of reading a part of one block."""
+
+    end: bytes
+    rows: int  # The cost.
+    size: int  # The present number of keys.
+    since: int  # The revision from which `size` holds.
+    found: int  # The number of keys at the requested revision.
+
+
+class KeyCounts:
+    """The blocks of one table. Its owner reports each creation and deletion, or replaces this object."""
+
+    def __init__(self) -> None:
+        # The first possible present row of each block, in order. The last block only marks the end of all keys.
+        self._starts = list(mvcc.present_rows(b"", mvcc.OPEN_END))
+        self._sizes = [0, 0]
+        self._since = [_UNCOUNTED, _UNCOUNTED]
+        self._earlier: Final[dict[bytes, dict[int, int]]] = {}  # Counts before `_since`, by block and revision.
+        self._cached = 0  # The number of counts that were added to `_earlier`.
+        self._newest_cached = 0  # Their highest revision.
+        self._blocks_after_joining = 2
+
+    def note_changes(self, changes: Sequence[Change]) -> None:
+        """Report the changes of an entry."""
+        for change in changes:
+            if change.old is None:
+                self.note(change.key, change.revision, 1)
+            elif change.new is None:
+                self.note(change.key, change.revision, -1)
+
+    def note(self, key: bytes, revision: int, difference: int) -> None:
+        """Report the creation (1) or deletion (-1) of a key."""
+        block = bisect_right(self._starts, b"c" + key) - 1
+        self._sizes[block] += difference
+        self._since[block] = max(self._since[block], revision)
+        if revision <= self._newest_cached:  # A data group may write a transaction after a later one.
+            self._earlier.pop(self._starts[block], None)
+
+    def count(self, table: TableView, key: bytes, range_end: bytes, revision: int, newest: int) -> tuple[int, bytes]:
+        """Count the keys of a range at a readable revision. `newest`: the table has no later change.
+
+        Reads only a few blocks. Returns the number, and the key at which the uncounted rest begins, or else b"".
+        """
+        if len(self._starts) > 2 * self._blocks_after_joining:
+            self._join_empty_blocks()
+        start, stop = mvcc.present_rows(key, range_end)
+        total = rows = 0
+        while start < stop:
+            if rows > 2 * BLOCK_KEYS:  # One end alone never has more. So one call is enough if the blocks are known.
+                return total, start[1:]
+            block = bisect_right(self._starts, start) - 1
+            if self._starts[block] == start:
+                known, block = self._sum_known(block, bisect_right(self._starts, stop) - 1, revision)
+                total, start = total + known, self._starts[block]
+            if start < stop:
+                scan = self._read_block(table, block, start, stop, revision, newest)
+                total, rows, start = total + scan.found, rows + scan.rows, scan.end
+        return total, b""
+
+    def _sum_known(self, block: int, end: int, revision: int) -> tuple[int, int]:
+        """Add up blocks before `end`, until one must be read. Returns the sum, and the next block."""
+        total, sizes, since = 0, self._sizes, self._since
+        while block < end:
+            if block % BLOCKS_PER_SUM == 0:
+                after = min(block + BLOCKS_PER_SUM, end)
+                if max(since[block:after]) <= revision:
+                    total, block = total + sum(sizes[block:after]), after
+                    continue
+            if since[block] <= revision:
+                total += sizes[block]
+            elif (cached := self._earlier.get(self._starts[block], {}).get(revision)) is not None:
+                total += cached
+            else:
+                break
+            block += 1
+        return total, block
+
+    def _read_block(self, table: TableView, block: int, start: bytes, stop: bytes, revision: int, newest: int) -> _Scan:
+        """Count the next keys of a block, and keep the result if that saves later work."""
+        begin, end = self._starts[block : block + 2]
+        stop, since = min(stop, end), min(self._since[block], newest)
+        is_large = self._since[block] == _UNCOUNTED or self._sizes[block] > 2 * BLOCK_KEYS
+        max_rows = BLOCK_KEYS if is_large else 2 * BLOCK_KEYS
+        if since <= revision and isinstance(table, Table):  # It counts without reading values.
+            size, upto = table.count(start, stop, max_rows)
+            scan = _Scan(upto, min(size + 1, max_rows), size, since, size)
+        else:
+            scan = _scan_versions(table, start, stop, revision, max_rows)
+        is_whole = start == begin and scan.end == end
+        if is_whole or scan.end < stop or (is_large and scan.rows >= MIN_BLOCK_KEYS):
+            if not is_whole:
+                block = self._divide(block, start, scan.end)
+            self._sizes[block], self._since[block] = scan.size, scan.since
+            if revision < scan.since:
+                self._cache(start, revision, scan.found)
+        return scan
+
+    def _divide(self, block: int, start: bytes, stop: bytes) -> int:
+        """Divide a block into uncounted ones. Returns the one with these bounds."""
+        begin, end = self._starts[block : block + 2]
+        starts = sorted({begin, start, stop} - {end})
+        self._earlier.pop(begin, None)
+        self._starts[block : block + 1] = starts
+        self._sizes[block : block + 1] = [0] * len(starts)
+        self._since[block : block + 1] = [_UNCOUNTED] * len(starts)
+        return block + starts.index(start)
+
+    def _cache(self, start: bytes, revision: int, count: int) -> None:
+        if self._cached >= MAX_CACHED_COUNTS:
+            self._earlier.clear()
+            self._cached = 0
+        self._earlier.setdefault(start, {})[revision] = count
+        self._cached += 1
+        self._newest_cached = max(self._newest_cached, revision)
+
+    def _join_empty_blocks(self) -> None:
+        """Join each empty block to the one before it, and uncounted blocks to each other. Queues leave many behind."""
+        starts, sizes, since = self._starts[:1], self._sizes[:1], self._since[:1]
+        for start, size, revision in zip(self._starts[1:], self._sizes[1:], self._since[1:], strict=True):
+            is_useless = since[-1] == _UNCOUNTED if revision == _UNCOUNTED else size == 0
+            is_cached = start in self._earlier or starts[-1] in self._earlier
+            if is_useless and not is_cached and start != self._starts[-1]:
+                since[-1] = max(since[-1], revision)
+            else:
+                starts.append(start)
+                sizes.append(size)
+                since.append(revision)
+        self._starts, self._sizes, self._since = starts, sizes, since
+        self._blocks_after_joining = len(starts)
+
+
+def _scan_versions(table: TableView, start: bytes, stop: bytes, revision: int, max_rows: int) -> _Scan:
+    """Count by the last change of each key, also of deleted keys."""
+    rows = size = since = found = 0
+    for row in mvcc.last_changes(table, start[1:], stop[1:] or mvcc.OPEN_END):
+        pair = mvcc.decode_pair(row)
+        if rows >= max_rows:
+            return _Scan(b"c" + pair.key, rows, size, since, found)
+        exists = pair.version > 0
+        changed = pair.create_revision if exists else pair.mod_revision
+        rows, size, since = rows + mvcc.row_cost(row), size + exists, max(since, changed)
+        found += exists if changed <= revision else mvcc.pair_at_revision(table, row, revision) is not None
+    return _Scan(stop, rows, size, since, found)

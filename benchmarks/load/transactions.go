@@ -82,7 +82,7 @@ func (c *caller) transact(l *loop) error {
 // read reads a key at this revision, or the newest one if it is 0. It returns the revision that it has read.
 func (c *caller) read(l *loop, key string, revision int64) (int64, error) {
 	query := etcdserverpb.RangeRequest{Key: []byte(key), Revision: revision}
-	query.Serializable = revision != 0 && l.work.keyspace == defaultKeyspace // As in etcd's STM.
+	query.Serializable = revision != 0 // As in etcd's STM.
 	message, err := query.Marshal()
 	if err != nil {
 		return 0, err

@@ -128,9 +128,7 @@ func (t *reserving) read(a *attempt) (err error) {
 	for n, key := range a.keys {
 		query := pbText(nil, 1, key)
 		if a.revision != 0 {
-			if query = pbInt(query, 4, a.revision); !t.isSharded {
-				query = pbInt(query, 7, 1) // Serializable.
-			}
+			query = pbInt(pbInt(query, 4, a.revision), 7, 1) // Serializable.
 		}
 		if calls[n] = raw("/etcdserverpb.KV/Range", query); a.revision == 0 {
 			err = cmp.Or(err, t.do(calls[n]))

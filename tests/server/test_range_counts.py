@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
+from ostraka.database import key_counts
 from ostraka.database.commands import Compact, DeleteRange, Put, ReadStatus, Txn, encode
 from ostraka.database.machine import Database
 from ostraka.model.requests import Request
-from ostraka.server.kv import range_counts, ranges
-from ostraka.server.kv.range_counts import MAX_KEYS_READ
+from ostraka.server.kv import ranges
 from ostraka.storage.table.backing import Pinned
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.table import Table
@@ -24,6 +24,7 @@ from .scripted import World
 
 RANGE, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"
 STEPS = 300
+MAX_KEYS_READ = 2 * key_counts.BLOCK_KEYS
 SEEN: Counter[str] = Counter()
 
 
@@ -130,11 +131,9 @@ CHANGES = [Compared.put, Compared.put, Compared.append, Compared.delete, Compare
 
 @pytest.mark.parametrize("seed", range(10))
 def test_each_reply_has_the_number_of_keys_at_its_revision(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_counts, "BLOCK_KEYS", 4)
-    monkeypatch.setattr(range_counts, "MAX_KEYS_READ", 8)
-    monkeypatch.setattr(range_counts, "MIN_CACHED_COUNT", 1)
-    monkeypatch.setattr(range_counts, "MAX_CHANGES_READ", 8)
-    monkeypatch.setattr(range_counts, "MAX_CACHED_COUNTS", 20)
+    monkeypatch.setattr(key_counts, "BLOCK_KEYS", 4)
+    monkeypatch.setattr(key_counts, "MIN_BLOCK_KEYS", 2)
+    monkeypatch.setattr(key_counts, "MAX_CACHED_COUNTS", 20)
     chance = Random(seed)
     compared = Compared(chance)
     SEEN.clear()
@@ -205,8 +204,7 @@ class Counted:
 
 
 @pytest.mark.parametrize("is_past", [False, True], ids=["each page at its own revision", "all at the first revision"])
-def test_pages_do_not_count_all_keys_again_while_keys_change(is_past: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_counts, "MAX_CHANGES_READ", 5)
+def test_pages_do_not_count_all_keys_again_while_keys_change(is_past: bool) -> None:
     keys, page = 8 * MAX_KEYS_READ, 100
     counted = Counted()
     counted.put([b"k%05d" % number for number in range(keys)])
@@ -222,9 +220,8 @@ def test_pages_do_not_count_all_keys_again_while_keys_change(is_past: bool, monk
     assert pages >= keys // page
 
 
-def test_pages_that_other_members_serve_are_not_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pages_that_other_members_serve_are_not_missed() -> None:
     """etcd's clients send each page to the next member, so that a member gets every third page of a list."""
-    monkeypatch.setattr(range_counts, "MAX_CHANGES_READ", 5)
     keys, page = 8 * MAX_KEYS_READ, 100
     counted = Counted()
     counted.put([b"k%05d" % number for number in range(keys)])
@@ -234,3 +231,12 @@ def test_pages_that_other_members_serve_are_not_missed(monkeypatch: pytest.Monke
         reply = counted.read(key=b"k%05d" % start, range_end=b"l", limit=page, revision=revision)
         assert (reply.count, len(reply.kvs)) == (keys - start, page)
         assert start == page or counted.store.rows <= 3 * page + 2 * MAX_KEYS_READ
+
+
+@pytest.mark.parametrize("fields", [{"sort_order": "ASCEND"}, {"sort_order": "DESCEND"}, {"min_mod_revision": 1}])
+def test_a_page_in_the_order_of_keys_ends_at_its_limit(fields) -> None:
+    counted = Counted()
+    counted.put([b"k%05d" % number for number in range(1000)])
+    for _ in range(2):
+        reply = counted.read(key=b"k", range_end=b"l", limit=20, **fields)
+    assert (reply.count, len(reply.kvs), reply.more) == (1000, 20, True) and counted.store.rows <= 22

@@ -146,6 +146,11 @@ def test_the_last_part_has_keys_if_there_are_any(unchanged):
         assert len(parts) == ((limit or KEYS) + ROWS_PER_TURN - 1) // ROWS_PER_TURN and parts[-1].range_response.kvs
 
 
+def test_the_last_part_has_keys_although_many_later_keys_are_skipped(unchanged):
+    stream = ended(unchanged, asked(unchanged, all_keys(revision=6)))
+    assert len(merged(stream).kvs) == 5 and stream.heard[-1].range_response.kvs
+
+
 def test_a_stream_is_counted_like_a_range():
     world = World()
     registry = metrics_registry(world.member, world.watch, Traffic(), Activity(world.member))

@@ -170,7 +170,8 @@ def test_the_parts_of_a_stream_add_up_to_the_range(world, monkeypatch):
         for part in stream.heard:
             whole.MergeFrom(part.range_response)
         assert whole == ask(world, RANGE, key=b"a", range_end=end, **fields)
-    assert len(stream.heard) == 3
+        assert part.range_response.kvs[-1:] == whole.kvs[-1:], "the last key comes with the header"
+    assert len(stream.heard) == 4
     assert "future" in begin(world, RANGE + "Stream", key=b"a", range_end=b"z", revision=99).outcome.message
 
 

@@ -36,6 +36,7 @@ from ostraka.sharding.commands import (
     Prepare,
     PrepareAndDecide,
     Prepared,
+    ReadAt,
     ReadClock,
     ReadOutcomes,
     Resolve,
@@ -140,9 +141,24 @@ def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
 # ---- Reads -----------------------------------------------------------------------------------------------------------
 
 
-def test_reads_over_groups_equal_those_of_one_table(keyspace):
+def with_older_nodes(work, dice):
+    """Run a work, and let some of its reads go to a node that can't read backwards."""
+    result = None
+    while True:
+        try:
+            step = work.send(result)
+        except StopIteration as end:
+            return end.value
+        if isinstance(step, Ask) and isinstance(step.query, ReadAt) and dice.random() < 0.3:
+            step = Ask(step.group, ReadAt(step.query.query, step.query.timestamp))
+        result = yield step
+
+
+@pytest.mark.parametrize("rows", [1, 2, 2000])
+def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows):
     """Limit, sorting, filters and counts are as in etcd, wherever the keys are."""
-    dice, table = Random(1), DictTable()
+    monkeypatch.setattr("ostraka.sharding.groups.shard.MAX_ROWS_TO_READ", rows)
+    dice, table = Random(rows), DictTable()
     for revision in range(2, 40):
         name = b"%c" % dice.choice(b"abkmyz")
         if dice.random() < 0.2:
@@ -160,12 +176,13 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace):
             limit=dice.choice((0, 1, 2, 9)),
             revision=dice.choice((0, 0, 5, 20)),
             sort_order=dice.randrange(3),
-            sort_target=dice.randrange(5),
+            sort_target=dice.choice((0, dice.randrange(5))),
             keys_only=dice.random() < 0.3,
             count_only=dice.random() < 0.2,
             min_mod_revision=dice.choice((0, 0, 20)),
         )
-        assert keyspace.run(keyspace.coordinator.read(query)) == mvcc.read(table, query, 39, 0), query
+        found = keyspace.run(with_older_nodes(keyspace.coordinator.read(query), dice))
+        assert found == mvcc.read(table, query, 39, 0), query
 
 
 def test_a_read_at_a_timestamp_ignores_later_writes_and_refuses_the_future(keyspace):

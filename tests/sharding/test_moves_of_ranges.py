@@ -275,3 +275,14 @@ def test_nothing_is_removed_while_a_range_arrives(source, target):
     target.do(Adopt(MOVED, 2, 0, 0))
     assert target.get(b"d", 7) is None
     assert rows(target) == []
+
+
+def test_a_range_that_returns_is_counted_again(source, monkeypatch):
+    monkeypatch.setattr("ostraka.database.key_counts.MIN_BLOCK_KEYS", 1)
+    count = ReadAt(c.Range(*MOVED, count_only=True), 9)
+    write(source, 2, "cde")
+    assert source.read(count).count == 3
+    for command in (Freeze(MOVED, 2), Drop(MOVED, 2), Load(MOVED, 3, (c.KeyValue(b"d", 2, 2, 1, b""),), (0,))):
+        source.do(command)
+    source.do(Adopt(MOVED, 3, 0, 0))
+    assert source.read(count).count == 1

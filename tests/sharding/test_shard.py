@@ -293,12 +293,12 @@ def test_a_command_can_only_fail_because_of_what_is_committed(shard):
 # ---- Reads -----------------------------------------------------------------------------------------------------------
 
 
-def test_reads_leave_sorting_to_the_coordinator(shard):
+def test_a_page_has_one_key_more_than_its_limit(shard):
     commit(shard, 5, "abcd")
     limited = shard.read(ReadAt(c.Range(b"a", b"d", limit=1), 5))
-    assert ([pair.key for pair in limited.kvs], limited.count) == ([b"a", b"b"], 3)
+    assert ([pair.key for pair in limited.kvs], limited.count, limited.next) == ([b"a", b"b"], 2, b"c")
     ordered = c.Range(b"a", b"d", 1, sort_order=SortOrder.DESCEND, sort_target=SortTarget.VALUE, keys_only=True)
-    assert [pair.value for pair in shard.read(ReadAt(ordered, 5)).kvs] == [b"old"] * 3
+    assert [pair.value for pair in shard.read(ReadAt(ordered, 5)).kvs] == [b"old"] * 2
     assert shard.read(ReadAt(c.Range(b"a", b"d", count_only=True), 5)).count == 3
 
 

@@ -520,7 +520,7 @@ class AsyncTransaction(AsyncBasicKV):
         query.revision = self._snapshot
         try:
             try:
-                query.serializable |= not self._is_sharded  # A member that has the revision need not ask the others.
+                query.serializable = True  # A member that has the revision need not ask the others.
                 reply = await read()
             except FutureRevision:
                 query.serializable = False

@@ -17,9 +17,9 @@ from ostraka.database.mvcc import (
     OPEN_END,
     ends_at_limit,
     is_limited_before_sorting,
-    wants_last_keys,
     range_error,
     sorted_and_limited,
+    wants_last_keys,
 )
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, Duration, GroupId

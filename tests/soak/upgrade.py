@@ -2,8 +2,9 @@
 
 All versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
-or if the members' hashes differ. After the upgrade, the old keyspace and the old bucket move to new data nodes, under
-the same load. Command: `python -m tests.soak.upgrade`.
+if the members' hashes differ, or if the command version does not rise. A release's data nodes are upgraded, too. Then
+the old keyspace and the old bucket move to new data nodes, under the same load.
+Command: `python -m tests.soak.upgrade`.
 """
 
 from __future__ import annotations
@@ -14,16 +15,19 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main as ostraka
 from ostraka.client import Client
+from ostraka.database.commands import COMMAND_VERSION
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import SERVE, Cluster
-from tests.releases import RELEASES, ROOT, check_out
+from tests.releases import RELEASES, ROOT, check_out, since
 
 WRITERS = 2  # For each kind of keyspace.
 PAUSE = 2.0  # Seconds of load before and after each upgrade of a member.
@@ -85,6 +89,23 @@ class Bucket(DefaultKeyspace):
         return {name for digit in "0123456789" for name in client.bucket("names").set(digit).value()}
 
 
+@dataclass
+class Row:
+    name: str
+    digit: str
+
+
+class Rows(DefaultKeyspace):
+    """Each write is a transaction in the default keyspace, which puts a row and its entry of an index."""
+
+    def write(self, client: Client, name: str) -> None:
+        client.collection("rows", Row, key="name", indexes=["digit"]).put(Row(name, name[-1]))
+
+    def names(self, client: Client) -> set[bytes]:
+        rows = client.collection("rows", Row, key="name", indexes=["digit"])
+        return {row.name.encode() for row in rows.scan(index="digit")}
+
+
 class Writers:
     """Threads that write new names until `stop`."""
 
@@ -142,43 +163,65 @@ def losses(endpoints: list[str], written: dict[DefaultKeyspace, list[str]]) -> l
     return problems + ["the members have different hashes"] * (len(hashes) > 1)
 
 
+def wait_until(condition: Callable[[], bool], what: str) -> None:
+    deadline = time.monotonic() + RETRY_TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, f"after {RETRY_TIMEOUT} s still not: {what}"
+        time.sleep(PAUSE)
+
+
+def await_newest_version(cluster: Cluster) -> None:
+    if cluster.consensus != "pbft":  # Its clusters stay at version 1.
+        event = f"the cluster uses version {COMMAND_VERSION} of the commands"
+        wait_until(lambda: any(event in node.output() for node in cluster.nodes), event)
+
+
 def move_to_data_nodes(cluster: Cluster) -> None:
-    """Give the old keyspace a number of replicas, and move all replicas of two members to new data nodes."""
+    """Give the keyspace three replicas, and move all data to the first member and two new data nodes."""
     options = ["--endpoints", cluster.endpoints[0], "--timeout", "30"]
-    cluster.await_ready(nodes=[cluster.add_data_node() for _ in cluster.nodes[1:]])
+    first, *others = cluster.all_nodes
+    cluster.await_ready(nodes=(added := [cluster.add_data_node() for _ in range(2)]))
     assert ostraka(["keyspace", "update", ShardedKeyspace.keyspace, "--replicas", "3", *options]) == 0
     with Client(cluster.endpoints) as client:
         listed = partial(client.call, "/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
-        deadline = time.monotonic() + RETRY_TIMEOUT
-        while not all(each.stores_buckets for each in listed().nodes):
-            assert time.monotonic() < deadline, "the data nodes have not joined the ring"
-            time.sleep(PAUSE)
-        for member in cluster.nodes[1:]:
-            assert ostraka(["node", "drain", member.name, *options]) == 0
+        wait_until(lambda: all(each.stores_buckets or each.draining for each in listed().nodes), "the ring has grown")
+        for node in others:
+            assert ostraka(["node", "drain", node.name, *options]) == 0
         now = listed()
     holders = {each.name for each in now.nodes if each.replicas or each.stores_buckets}
-    assert now.groups and holders == {each.name for each in (cluster.nodes[0], *cluster.data_nodes)}, now
+    assert now.groups and holders == {each.name for each in (first, *added)}, now
+
+
+def replace_nodes(old: Cluster, new: Cluster) -> None:
+    """Restart each node with the new version. One data node comes before the members, and the others after them."""
+    for node in (*old.data_nodes[:1], *old.nodes, *old.data_nodes[1:]):
+        time.sleep(PAUSE)
+        node.kill()
+        if node in old.nodes:
+            new.launch(new.nodes[old.nodes.index(node)])
+        else:
+            new.add_data_node()  # It has the directory and the ports of the old one.
+        new.await_ready()
+    await_newest_version(new)
+    time.sleep(PAUSE)
 
 
 def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
     """Upgrade a cluster of this release and consensus. Returns the problems."""
     size = 4 if consensus == "pbft" else 3
-    has_all = release != "5ef2a39" and consensus != "pbft"
-    kinds = [DefaultKeyspace(), *([ShardedKeyspace(), Bucket()] if has_all else [])]
+    placed = [ShardedKeyspace(), Bucket()] if release in since("76601742") and consensus != "pbft" else []
+    kinds = [DefaultKeyspace(), *placed, *([Rows()] if release in since("77ad1288") else [])]
     with Cluster(directory, size, consensus=consensus, command=install(release)) as old:
         old.start()
-        for kind in kinds[1:]:
+        for kind in placed:
             assert ostraka([*kind.creation, "--endpoints", old.endpoints[0], "--timeout", "30"]) == 0
+        if placed and release in since("77ad1288"):
+            move_to_data_nodes(old)
         with Cluster(directory, size, consensus=consensus, command=SERVE) as new:
-            writers = Writers(new.endpoints, kinds)
+            writers = Writers([node.endpoint for node in old.all_nodes], kinds)
             try:
-                for before, after in zip(old.nodes, new.nodes, strict=True):
-                    time.sleep(PAUSE)
-                    before.kill()
-                    new.launch(after)
-                    new.await_ready()
-                time.sleep(PAUSE)
-                if has_all:
+                replace_nodes(old, new)
+                if placed:
                     move_to_data_nodes(new)
             finally:
                 writers.stop()
@@ -186,16 +229,18 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
 
 
 def upgrade_mixed(consensus: str, directory: Path) -> list[str]:
-    """Upgrade a cluster of the first release, whose members meanwhile run three versions. Returns the problems."""
+    """Upgrade a cluster of the first release, whose members meanwhile run all versions. Returns the problems."""
     size = 4 if consensus == "pbft" else 3
     cluster = partial(Cluster, directory, size, consensus=consensus)
     with ExitStack() as stack:
         first = stack.enter_context(cluster(command=install(RELEASES[0])))
-        first.start()  # This stores the ports, which the other two read.
-        second, new = [stack.enter_context(cluster(command=each)) for each in (install(RELEASES[1]), SERVE)]
+        first.start()  # This stores the ports, which the others read.
+        commands = (*map(install, RELEASES[1:]), SERVE)
+        second, third, new = [stack.enter_context(cluster(command=each)) for each in commands]
         steps = [(0, first, second), (1, first, new), (1, new, first), (1, first, new)]  # One member returns, too.
-        steps += [(place, first, second) for place in range(2, size)]  # Now the cluster has command version 11.
-        steps += [(place, second, new) for place in range(size) if place != 1]
+        steps += [(place, first, third) for place in range(2, size)]  # Now the cluster has command version 11,
+        steps += [(0, second, third), (1, new, third), (1, third, new)]  # and now 12.
+        steps += [(place, third, new) for place in range(size) if place != 1]
         writers = Writers(new.endpoints, [DefaultKeyspace()])
         try:
             for place, before, after in steps:
@@ -203,6 +248,7 @@ def upgrade_mixed(consensus: str, directory: Path) -> list[str]:
                 before.nodes[place].kill()
                 after.launch(after.nodes[place])
                 after.await_ready(nodes=[after.nodes[place]])
+            await_newest_version(new)
             time.sleep(PAUSE)
         finally:
             writers.stop()
@@ -220,12 +266,14 @@ def report(name: str, writers: Writers) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak.upgrade", description="Upgrade clusters under load.")
     parser.add_argument("consensus", nargs="*", default=["raft", "multipaxos", "pbft"], help="by default all")
+    runs = {**{release: partial(upgrade, release) for release in RELEASES}, "mixed": upgrade_mixed}
+    parser.add_argument("--release", action="append", choices=runs, help="by default all")
     options = parser.parse_args()
     problems = []
-    for run in (*[partial(upgrade, release) for release in RELEASES], upgrade_mixed):
+    for release in options.release or runs:
         for consensus in options.consensus:
             with tempfile.TemporaryDirectory(prefix="upgrade-") as directory:
-                problems += run(consensus, Path(directory) / "cluster")
+                problems += runs[release](consensus, Path(directory) / "cluster")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

@@ -14,12 +14,14 @@ FLAGS = ("--log-level", "warn", "--max-txn-ops", "5")
 Run = Callable[..., tuple[int, str]]
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def serve_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The endpoint of a running one-node cluster."""
     with Cluster(tmp_path_factory.mktemp("one"), 1, command=SERVE, flags=FLAGS) as cluster:
         cluster.start()
         yield cluster.nodes[0].endpoint
+
+
+node = pytest.fixture(serve_node, scope="module", name="node")
 
 
 @pytest.fixture

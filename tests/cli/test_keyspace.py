@@ -15,7 +15,9 @@ from ostraka.api import etcd
 from ostraka.backup.contents import Summary, open_backup, summary
 from ostraka.cli.__main__ import main
 
-from .conftest import Run
+from .conftest import Run, serve_node
+
+node = pytest.fixture(serve_node, name="node")  # One for each test, since the ids of groups are never used again.
 
 TXN = '{"compare": [{"key": "a", "target": "VALUE", "value": "1"}], "success": [{"request_put": {"key": "z"}}]}'
 

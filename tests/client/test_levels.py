@@ -24,7 +24,7 @@ from .conftest import FAST
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A running cluster with three nodes."""
     directory: Path = tmp_path_factory.mktemp("levels") / "cluster"
@@ -66,7 +66,6 @@ def test_any_grpc_client_can_name_a_level(three: Cluster) -> None:
 
 
 async def test_levels_on_the_last_member(three: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    """The test stops two members, so it is the last one with this cluster."""
     *others, last = three.nodes
     async with AsyncClient([last.endpoint], timeout=WHILE_STARTING) as client:
         async with client.session() as session:
@@ -79,7 +78,7 @@ async def test_levels_on_the_last_member(three: Cluster, capsys: pytest.CaptureF
         async with client.session(consistency="session", token=session.token) as later:
             assert (await later.get("k")) is not None
         with pytest.raises(Outdated, match="and the read allows 1ms; ask another member"):
-            await client.get("k", consistency="bounded", max_staleness=0.001)
+            await client.get("k", consistency="bounded", max_staleness=0.001, timeout=5)  # It retries until then.
         with pytest.raises(NotExecuted):
             await client.get("k", timeout=0.5)
         with pytest.raises((OutcomeUnknown, NotExecuted)):

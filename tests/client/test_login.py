@@ -184,6 +184,7 @@ def guarded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 @pytest.mark.process
 def test_errors_name_the_missing_permission_or_login(guarded: Cluster) -> None:
     with Client(guarded.endpoints, user="ada", password=PASSWORD) as client:
+        client.delete(prefix="a")
         client.put("a", "1")
         with pytest.raises(PermissionDenied, match=r"no permission for UserList, .* it needs the role root"):
             client.call(f"{AUTH}UserList", etcd.AuthUserListRequest())

@@ -34,7 +34,7 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxied]:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxied]:
     """A running cluster with three members, and a keyspace whose accounts are in two groups."""
     with Proxied(tmp_path_factory.mktemp("three") / "cluster", 3, CONSENSUS, FAST) as cluster:
         cluster.start()
@@ -42,6 +42,15 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxied]:
             request = etcd.KeyspaceCreateRequest(name="bank", sharded=True, splits=[b"worker/3"])
             client.call("/ostraka.v1.Keyspaces/Create", request, timeout=30)
         yield cluster
+
+
+@pytest.fixture
+def three(running: Proxied, keyspace: str) -> Proxied:
+    """The cluster, with all its members ready, and without the accounts of earlier tests."""
+    running.await_ready()
+    with Client(running.endpoints, keyspace=keyspace, timeout=DURING_FAULTS) as client, client.session() as session:
+        session.delete(prefix="")
+    return running
 
 
 async def earn(client: AsyncClient, account: str, times: int) -> None:
@@ -119,16 +128,16 @@ async def test_a_transaction_succeeds_although_others_always_change_what_it_read
     async with AsyncClient(three.endpoints, keyspace=keyspace, timeout=DURING_FAULTS) as client:
 
         async def write(key: str) -> None:
-            while True:
+            while not is_over:  # A cancelled put could arrive in the next test.
                 await client.put(key)
 
         @client.transactional
         async def count(t: Any) -> None:
             await t.put("keys", str((await t.get_prefix("busy/")).count))
 
+        is_over = False
         writers = [asyncio.create_task(write(f"busy/{number}")) for number in range(WORKERS)]
         for _ in range(3):
             await count()
-        for writer in writers:
-            writer.cancel()
+        is_over = True
         await asyncio.wait(writers)

@@ -40,8 +40,7 @@ HOSTILE = "<img src=x onerror=document.title='run'>"
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture(scope="module")
-def base(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def serve_dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a dashboard whose cluster has some data."""
     cluster = Cluster(tmp_path_factory.mktemp("dashboard"), 1, command=COMMAND, flags=FAST)
     with cluster, Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
@@ -52,8 +51,12 @@ def base(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         client.put(f"/{HOSTILE}", "value")
         client.put("/two\nlines/inside", "value")
         add_other_data(client, cluster.endpoints)
-        with client.lock("jobs"), Registry(client, "mail").register("10.0.0.7:25"):
+        with client.lock("jobs", ttl=3600), Registry(client, "mail").register("10.0.0.7:25"):
             yield f"http://{cluster.endpoints[0]}/ui/"
+
+
+base = pytest.fixture(serve_dashboard, scope="module", name="base")
+own_base = pytest.fixture(serve_dashboard, name="own_base")  # For tests that enable users, which ends the lock.
 
 
 def add_other_data(client: Client, endpoints: list[str]) -> None:
@@ -316,26 +319,26 @@ class Users:
             return json.load(got)
 
 
-def test_users_who_may_only_read_see_everything_and_change_nothing(base: str, browser: Browser) -> None:
-    with Users(base) as users:
+def test_users_who_may_only_read_see_everything_and_change_nothing(own_base: str, browser: Browser) -> None:
+    with Users(own_base) as users:
         root, alarm = users.token("root"), {"memberID": "1", "alarm": "CORRUPT"}
         users.call("maintenance/alarm", root, action="ACTIVATE", **alarm)
-        with urllib.request.urlopen(f"{base}events", timeout=30) as answer:  # This needs no login.
+        with urllib.request.urlopen(f"{own_base}events", timeout=30) as answer:  # This needs no login.
             events = (json.loads(line.removeprefix(b"data: ")) for line in answer if line.strip())
             event = next(each for each in events if each["findings"] is None)
         [member] = event["members"]
         assert member["health"]["leads"] and member["health"]["revision"] >= 6 and member["health"]["applied"] > 6
         with pytest.raises(urllib.error.HTTPError, match="401"):
-            urllib.request.urlopen(f"{base}findings", timeout=30)
+            urllib.request.urlopen(f"{own_base}findings", timeout=30)
 
-        browser.open(base, ["leads", "The data of members differ", "Log in"])
+        browser.open(own_base, ["leads", "The data of members differ", "Log in"])
         browser.evaluate("document.getElementById('account').focus()")
         browser.type("\r", "ada", "\t", "x", "\r")
         until(lambda: "Mean latency" in browser.evaluate("document.body.innerText"), "ada has logged in")
-        browser.open(f"{base}#/events", ["You have no permission for this."])
-        assert "shoes" not in browser.open(f"{base}#/keys@orders/", ["no keys that you may read"])
+        browser.open(f"{own_base}#/events", ["You have no permission for this."])
+        assert "shoes" not in browser.open(f"{own_base}#/keys@orders/", ["no keys that you may read"])
         refusal = "You have no permission to change this key."
-        browser.open(f"{base}#/key/{quote('/app/limits', safe='')}", ["data of members differ", "History", refusal])
+        browser.open(f"{own_base}#/key/{quote('/app/limits', safe='')}", ["data of members differ", "History", refusal])
         assert browser.evaluate("document.querySelectorAll('textarea').length") == 0
         browser.evaluate("document.getElementById('account').click()")
         users.call("maintenance/alarm", root, action="DEACTIVATE", **alarm)

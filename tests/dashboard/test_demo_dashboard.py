@@ -21,7 +21,7 @@ from tests.process.recorder import until
 pytestmark = pytest.mark.process
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Faults]]:
     """The URL of a demo's dashboard, and its faults, which a thread carries out."""
     ended = threading.Event()

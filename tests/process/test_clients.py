@@ -53,8 +53,8 @@ def test_etcdctl_sees_one_leader_and_all_members(three: Cluster) -> None:
 
 def test_etcdctl_compares_hashes_and_defragments(three: Cluster) -> None:
     for value in range(50):
-        etcdctl(three, "put", "etcdctl/hashed", str(value))
-    now = json.loads(etcdctl(three, "get", "etcdctl/hashed", "-w", "json"))["header"]["revision"]
+        etcdctl(three, "put", "hashed", str(value))
+    now = json.loads(etcdctl(three, "get", "hashed", "-w", "json"))["header"]["revision"]
 
     def hashes(revision: int) -> set[int]:
         found = json.loads(etcdctl(three, "endpoint", "hashkv", f"--rev={revision}", "-w", "json"))

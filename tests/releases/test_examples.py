@@ -16,10 +16,18 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.test_guide import PAGES
-from tests.releases import BLOCK, RELEASES, ROOT, check_out, git, needs_history, read, since
+from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, since
 
 pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = ("docs/buckets.md", "docs/embedding.md", "docs/testing.md")
+EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
+
+
+def distinct(*paths):
+    """The releases, except those whose files are the same as in a later one."""
+    if not HAS_HISTORY:
+        return RELEASES
+    return [*{tuple(read(release, path) for path in paths): release for release in RELEASES}.values()]
 
 
 def python(directory, *arguments):
@@ -43,8 +51,8 @@ def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize(("example", "exit_code"), [("sequencer", 0), ("tickets", 0), ("forgetful", 1)])
+@pytest.mark.parametrize("release", distinct(*[f"examples/{name}.py" for name in EXIT_CODES]))
+@pytest.mark.parametrize(("example", "exit_code"), EXIT_CODES.items())
 def test_the_command_of_an_example_runs(release, example, exit_code, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
     [command] = re.findall(r"^ostraka simulate .*", (examples / f"{example}.py").read_text(), re.MULTILINE)

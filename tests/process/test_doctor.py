@@ -140,3 +140,14 @@ def test_members_of_different_versions_are_reported(
     code, shown = said(capsys, *cluster.endpoints)
     assert code == 1 and f"its members run ostraka {__version__} and ostraka 99.9" in shown, shown
     assert "upgrade the older members" in shown
+
+
+def test_a_clone_of_the_only_member_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with Cluster(tmp_path / "original", 1) as original:
+        original.start()
+        [node] = original.nodes
+        same = f"--initial-cluster={node.name}={node.peer_url}", f"--initial-advertise-peer-urls={node.peer_url}"
+        with Cluster(tmp_path / "clone", 1, flags=same) as clone:
+            clone.start()
+            assert "two databases with one id" in said(capsys, *original.endpoints, *clone.endpoints)[1]
+        assert "clone" not in said(capsys, *original.endpoints, *original.endpoints)[1]

@@ -14,6 +14,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.admission import clones
 from ostraka.node.placement import placer
+from ostraka.node.placement.findings import problems
 from ostraka.transport.wire import Objection
 from tests.node.small_cluster import Cluster
 
@@ -135,6 +136,17 @@ def test_a_node_that_joined_in_the_lost_history_suspends_all_until_it_is_removed
     assert site.has_replica(6) and "are refused: n6" in site.problems(1)
 
 
+def test_a_group_whose_forked_nodes_were_removed_is_reported_as_lost():
+    site = Site()
+    older = site.copies(*MEMBERS)
+    site.move(5)
+    site.restore(older)
+    for each in (4, 5):
+        site.do(c.SetNodeState(each, c.NodeState.REMOVED))
+    [found] = problems(site.leader(DEFAULT_GROUP).keyspaces.placer.overview())
+    assert found.outage and "no quorum in group 2" in found.what
+
+
 def test_data_nodes_follow_members_that_have_lost_only_keys():
     site = Site()
     older = site.copies(*MEMBERS)
@@ -215,8 +227,15 @@ def test_a_removed_replica_is_kept_if_its_group_has_lost_entries():
     site.nodes[4].host.flusher.flush_soon()
     late = site.stop(4)
     site.move(5)
+    latest = site.copies(5)
     site.restore(late | older)
     assert site.has_replica(4) and "has lost some of its entries" in site.problems(4)
+    for _ in range(50):
+        site.put(5, b"k", b"3")
+    site.restore({})
+    assert site.has_replica(4), "the group is as far again, but with other entries"
+    site.restore(latest)
+    assert not site.has_replica(4) and not site.problems(4)
 
 
 def test_a_second_process_is_a_clone_only_if_the_first_one_answers(monkeypatch):

@@ -369,7 +369,7 @@ def test_a_caller_that_is_no_member_is_refused() -> None:
             async with asyncio.timeout(TIMEOUT):
                 while not third._problems:
                     await asyncio.sleep(0.01)
-            assert "is not a member" in next(iter(third._problems.values()))
+            assert "is not a member" in next(iter(third._problems.values()))[-1]
             third.close()
 
     run(scene)

@@ -79,6 +79,7 @@ class Health(msgspec.Struct, frozen=True):
     sample: Sample | None = None  # The newest one.
     has_slow_disk: bool = False
     is_overloaded: bool = False
+    is_suspended: bool = False  # True if it refuses calls, since it has met another history.
     problems: tuple[tuple[str, str, bool], ...] = ()  # Each with its advice, and True if it is an outage.
     max_request_bytes: int = 0  # 0: its release does not report this field, and the next ones.
     max_txn_ops: int = 0

@@ -77,7 +77,7 @@ def network_problem(nodes: Sequence[NodeStatus]) -> str:
     """The description of a partition or of broken links between running nodes; "" if there are none."""
     alive = running(nodes)
     broken = [pair for pair in combinations(alive, 2) if link_works(*pair) is False]
-    if not broken:
+    if not broken or any(each.health and each.health.is_suspended for each in alive):  # Then links are refused.
         return ""
     affected = {node.id for pair in broken for node in pair}
     parts = [side for side in sides(alive) if any(each.id in affected for each in side)]

@@ -62,6 +62,7 @@ class RemoteStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     body: bytes  # The command or query.
     query: int  # The number of the query.
     wait: Duration  # While the answer is True, the replica waits for up to this time.
+    era_at: Index = 0  # Not 0: the answer is the era of this entry, which `node.keyspaces.removed_replicas` compares.
 
 
 class Fate(IntEnum):

@@ -111,7 +111,7 @@ class TcpNetwork:
         self._unflushed: list[_Connection] = []
         self._is_corked = False  # True from `cork` to `flush`: no callback for `flush` is needed.
         self._starting: asyncio.Task[None] | None = None
-        self._problems: dict[str, str] = {}  # The last logged problem of each peer.
+        self._problems: dict[str, list[str]] = {}  # The last two of each peer: its calls and ours fail in turn.
 
     def start(self, receiver: Receiver) -> None:
         self.receiver = receiver
@@ -301,11 +301,11 @@ class TcpNetwork:
         self.log_problem(f"a caller from {address}", problem)
 
     def log_problem(self, peer: str, problem: str) -> None:
-        """Log a peer's problem, unless it was the last one logged for this peer. "" means that there is none now."""
+        """Log a peer's problem, unless it was just logged for this peer. "" means that there is none now."""
         if not problem:
             self._problems.pop(peer, None)
-        elif self._problems.get(peer) != problem and len(self._problems) < MAX_LOGGED_PROBLEMS:
-            self._problems[peer] = problem
+        elif problem not in self._problems.get(peer, ()) and len(self._problems) < MAX_LOGGED_PROBLEMS:
+            self._problems[peer] = [*self._problems.get(peer, ())[-1:], problem]
             log.warning("%s: %s", peer, problem)
 
     def add_link(self, link: _Connection) -> None:

@@ -174,6 +174,8 @@ class LocalReplica:
     def _answer(self, step: RemoteStep, query: Any, error: OstrakaError | None) -> bytes:
         if self.has_ended:
             return NO_REPLICA
+        if step.era_at:
+            return self._result(step, encode(self.group.eras.era_at(step.era_at)), error)
         try:
             return self._result(step, b"" if error or query is None else encode(self.query(query)), error)
         except StorageError:

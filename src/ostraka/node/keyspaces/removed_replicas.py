@@ -1,7 +1,8 @@
 """Removed replicas: a node keeps each until its group proves that it has all its entries.
 
 The catalog only says that the group had them at the end of the move. The node may learn that much later, when its copy
-is the last one. The proof is a read index, which needs a quorum of the present replicas.
+is the last one. The proof is a read index, which needs a quorum of the present replicas, and the era of the
+copy's last entry (`node.recovery.forks`).
 
 Evidence: tests/node/test_histories.py.
 """
@@ -12,18 +13,31 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from ostraka.model.ids import SECOND, Duration, GroupId, Index, NodeId
 from ostraka.model.placement import log_id
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.keyspaces.holdings import NodeHoldings
+from ostraka.node.recovery.forks import Eras
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_descriptor, stored_since
 from ostraka.sharding.commands import encode
 from ostraka.sharding.remote_steps import Action, Fate, RemoteStep, decode_result
+from ostraka.transport.wire import Era
 
 CALL_TIMEOUT: Final[Duration] = SECOND
 RETRY_PAUSE: Final[Duration] = SECOND // 10
 ATTEMPTS_BEFORE_REPORT: Final = 30
+
+_decode_era: Final = msgspec.msgpack.Decoder(Era | None).decode
+
+
+class _Inquiry(msgspec.Struct):
+    group: GroupId
+    log: GroupId  # The log id of the removed replica.
+    attempts: int = 0
+    has_seen_loss: bool = False
 
 
 class RemovedReplicas:
@@ -48,41 +62,50 @@ class RemovedReplicas:
             if is_removed and self._proven.get(group) != log:
                 self.kept[group] = log
                 if before.get(group) != log:
-                    host.clock.call_soon(partial(host.attempt, partial(self._ask, group, log, 0)))
+                    host.clock.call_soon(partial(host.attempt, partial(self._ask, _Inquiry(group, log))))
         for group in sorted(before.keys() - self.kept.keys()):
             host.report(f"removed {group}", None)
 
-    def _ask(self, group: GroupId, log: GroupId, attempt: int) -> None:
-        if self.kept.get(group) != log:
+    def _ask(self, inquiry: _Inquiry) -> None:
+        group = inquiry.group
+        if self.kept.get(group) != inquiry.log:
             return
-        answered = partial(self._answered, group, log, attempt, self._applied(group))
+        applied, era = self._last_entry(group)
+        answered = partial(self._answered, inquiry, applied, era)
         if others := [each for each in self._nodes_of(group) if each != self._host.identity.member]:
-            request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0))
-            self._host.links.calls.to(others[attempt % len(others)]).call(group, request, CALL_TIMEOUT, answered)
+            request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0, era_at=applied))
+            callee = self._host.links.calls.to(others[inquiry.attempts % len(others)])
+            callee.call(group, request, CALL_TIMEOUT, answered)
         else:
             answered(None)
 
-    def _answered(self, group: GroupId, log: GroupId, attempt: int, applied: Index, answer: bytes | None) -> None:
-        if self.kept.get(group) != log:
+    def _answered(self, inquiry: _Inquiry, applied: Index, era: Era | None, answer: bytes | None) -> None:
+        host, group, result = self._host, inquiry.group, decode_result(answer) if answer else None
+        if self.kept.get(group) != inquiry.log:
             return
-        host, result = self._host, decode_result(answer) if answer else None
-        if result is None or result.fate is not Fate.DONE:
-            if attempt >= ATTEMPTS_BEFORE_REPORT:
-                self._report(group, "does not answer")
-            again = partial(self._ask, group, log, attempt + 1)
-            host.clock.call_at(host.clock.now() + RETRY_PAUSE, partial(host.attempt, again))
-        elif result.applied < applied:  # Asking again would prove nothing: new entries take the lost ones' indexes.
-            self._report(group, "has lost some of its entries")
-        else:
-            self._proven[group] = log
-            host.clock.call_soon(partial(host.attempt, self._on_proof))
+        if result is not None and result.fate is Fate.DONE:
+            # New entries take the indexes of lost ones. So after one loss, only an equal era is a proof.
+            other = _decode_era(result.body) if result.body else None
+            is_same = not inquiry.has_seen_loss if era is None or other is None else era == other
+            if is_same and result.applied >= applied:
+                self._proven[group] = inquiry.log
+                host.clock.call_soon(partial(host.attempt, self._on_proof))
+                return
+            inquiry.has_seen_loss = True
+        inquiry.attempts += 1
+        if inquiry.has_seen_loss or inquiry.attempts > ATTEMPTS_BEFORE_REPORT:
+            self._report(group, "has lost some of its entries" if inquiry.has_seen_loss else "does not answer")
+        host.clock.call_at(host.clock.now() + RETRY_PAUSE, partial(host.attempt, partial(self._ask, inquiry)))
 
-    def _applied(self, group: GroupId) -> Index:
-        host = self._host
+    def _last_entry(self, group: GroupId) -> tuple[Index, Era | None]:
+        """The index and the era of the replica's last applied entry. It no longer runs after a restart."""
+        host, eras = self._host, Eras()
         if group in host.groups:
-            return host.groups[group].applied
-        row = host.store.table(stored_descriptor(host.descriptors, group).prefix(group)).get(APPLIED)
-        return 0 if row is None else decode_meta(row).index
+            return host.groups[group].applied, host.groups[group].eras.last
+        table = host.store.table(stored_descriptor(host.descriptors, group).prefix(group))
+        applied = 0 if (row := table.get(APPLIED)) is None else decode_meta(row).index
+        eras.load(table, applied)
+        return applied, eras.last
 
     def _report(self, group: GroupId, reason: str) -> None:
         name = self._host.timeline.name(self._host.identity.member)

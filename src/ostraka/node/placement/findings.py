@@ -63,6 +63,8 @@ def problems(overview: Overview) -> Iterator[Problem]:
     if down := [each for each in lost if _absent(overview, [each])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {_RESTORE}"
         yield Problem(f"there is no quorum in {_groups(down)}", advice, outage=True)
+    if given_up := [each for each in lost if each not in down and overview.forked.intersection(groups[each].nodes)]:
+        yield Problem(f"there is no quorum in {_groups(given_up)} without the removed nodes", _RESTORE, outage=True)
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
         absent = _absent(overview, weak)
         advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"

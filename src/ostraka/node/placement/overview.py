@@ -82,6 +82,7 @@ class Overview(msgspec.Struct, frozen=True):
     stalled: frozenset[tuple[GroupId, NodeId]] = frozenset()  # Group and target of recent moves without progress.
     buckets: tuple[Bucket, ...] = ()
     ring: Ring = NO_RING
+    forked: frozenset[NodeId] = frozenset()  # The nodes with another history, also removed ones.
 
     @property
     def has_data_nodes(self) -> bool:
@@ -111,9 +112,9 @@ class Overview(msgspec.Struct, frozen=True):
 
     def may_have_quorum(self, placement: Placement) -> bool:
         """True if most replicas are alive, before or after the change. A removed member runs while groups need it."""
+        removed = {each for each in placement.nodes if each not in self.nodes} - self.forked
         return any(
-            2 * len([each for each in nodes if each not in self.nodes] + self.intact(placement.group, nodes))
-            > len(nodes)
+            2 * (len(removed.intersection(nodes)) + len(self.intact(placement.group, nodes))) > len(nodes)
             for nodes in (placement.source, placement.target)
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from ostraka.database.cluster.lineage import forked_nodes
 from ostraka.database.commands import ListBuckets, ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
 from ostraka.model.placement import REPAIR_AFTER, Placements, ReplicaState
@@ -89,7 +90,8 @@ class Reports:
         nodes = {each.id: self._view(each) for each in query(ListNodes()) if each.state is not NodeState.REMOVED}
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
-        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, known.ring or NO_RING)
+        forked = frozenset(forked_nodes(self._catalog.table))
+        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, known.ring or NO_RING, forked)
         if overview.is_cut_off:
             self._cut_off_at = self._host.clock.now()
         return overview

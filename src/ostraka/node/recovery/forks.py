@@ -71,14 +71,15 @@ class Eras:
         If its era begins later, only the sender can compare, and the last result for its process holds.
         """
         era, life, common = message.era, message.life, min(applied, message.applied)
-        own = self._era_at(common) if era is not None and era.first <= common else None
+        own = self.era_at(common) if era is not None and era.first <= common else None
         if own is not None and own != era:
             self.forked[sender] = life
         elif self.forked and (own is not None or self.forked.get(sender) != life):
             self.forked.pop(sender, None)
         return sender not in self.forked
 
-    def _era_at(self, index: Index) -> Era | None:
+    def era_at(self, index: Index) -> Era | None:
+        """The era of an applied entry; None if it is unknown."""
         for era in reversed(self._eras):
             if era.first <= index:
                 return era

@@ -22,6 +22,7 @@ def own_health(member: Member) -> Health:
         applied=group.applied,
         revision=status.revision,
         alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms})),
+        is_suspended=member.host.suspension != "",
         problems=tuple(member.host.problems.values()),
         replicas=len(replicas),
         leaderships=sum(each.role == "leader" for each in replicas),

@@ -99,7 +99,7 @@ class WatchedDatabase(LocalDatabase):
 
     def read_history(self, first: int) -> c.HistoryPage:
         found: c.HistoryPage = self.database.read(
-            c.ReadHistory(first, self.history_changes, self.bounds.batch_bytes), self.table
+            c.ReadHistory(first, self.history_changes, self.bounds.batch_bytes, self.watchers.wanted_keys), self.table
         )
         return found
 

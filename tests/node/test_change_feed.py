@@ -153,7 +153,7 @@ class WatchOfAll:
         self.watchers.revision = revision
 
     def read_history(self, first):
-        return self.feed.read_history(first, 3, 1 << 20)
+        return self.feed.read_history(first, 3, 1 << 20, self.watchers.wanted_keys)
 
     def deliver(self, watcher, batch):
         self.events += [(each.revision, each.key, each.old, each.new) for each in batch.changes]

@@ -68,6 +68,7 @@ class ScriptedHost:
         self.stopped = False
         self.told_removed = False
         self.probation: object = None
+        self.suspension = ""
 
     def now(self) -> int:
         return self.time

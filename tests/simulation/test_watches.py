@@ -66,7 +66,7 @@ def joins_before_catching_up(patch: Patch) -> None:
         if watcher.next_revision > watchers.revision - 2:
             watchers._join(watcher)
         else:
-            watchers._mark_unsynced(watcher)
+            watchers._unsynced.add(watcher)
 
     patch.setattr(Watchers, "_assign", place)
 

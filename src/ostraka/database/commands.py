@@ -733,6 +733,8 @@ class ReadHistory(msgspec.Struct, frozen=True, gc=False):
     first_revision: int
     max_changes: int
     max_bytes: int
+    wants: Callable[[bytes], object] = bool  # Keys for which it is false may be left out, but count for the limits.
+    last_revision: int = (1 << 63) - 1  # A data group reads no further.
 
 
 class ListDeletions(msgspec.Struct, frozen=True, gc=False):

@@ -73,6 +73,8 @@ _SHORT_HEADERS: Final = [bytes([1, 0, 0, 0, 0, 0, 0, 0, number + 1]) for number 
 _NO_LINK: Final = bytes(CHANGE_ID_BYTES)
 _SUMMARY: Final = 0x97
 """The first byte of a summary (a MessagePack array of 7 items). A row's first byte, its number of levels, is lower."""
+_SHORT_BYTES: Final = 0xC4
+"""The MessagePack type of up to 255 bytes."""
 _pack_header: Final = struct.Struct(">BQQI").pack
 _pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # Packs a header and its link of level 0.
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
@@ -96,6 +98,12 @@ def decode_pair(row: bytes) -> KeyValue:
     if len(row) >= _LARGE_BYTES:
         return _decode(memoryview(row)[start:])
     return _decode(row[start:])
+
+
+def key_of(row: bytes) -> bytes:
+    """The key of the change in this row, without decoding its value."""
+    start = _LINKS + CHANGE_ID_BYTES * row[0] + 3  # After the array's header, and the key's type and length.
+    return row[start : start + row[start - 1]] if row[start - 2] == _SHORT_BYTES else decode_pair(row).key
 
 
 def change_id_of(row: bytes) -> bytes:

@@ -23,20 +23,23 @@ def read_page(table: TableView, query: ReadHistory, state: DatabaseState, pendin
         return HistoryPage([], first - 1, compacted)
     incomplete = {each.revision for each in pending}
     changes: list[Change] = []
-    revision = start = size = key_bytes = 0  # `start`: the position of the first change of `revision`.
-    for pair in mvcc.history(table, first):
-        if pair.mod_revision != revision:
-            if changes and (len(changes) >= query.max_changes or size >= query.max_bytes):
+    revision = size = key_bytes = 0
+    start = first_row = 0  # The place where `revision` begins: in `changes`, and among all rows.
+    wants, max_changes, max_bytes = query.wants, query.max_changes, query.max_bytes
+    for number, (_, row) in enumerate(table.scan(b"h" + mvcc.encode_change_id(first, 0), b"i")):
+        if (changed := mvcc.revision_of(row)) != revision:
+            if number and (number >= max_changes or size >= max_bytes):
                 return HistoryPage(changes, revision, compacted)
-            revision, start, key_bytes = pair.mod_revision, len(changes), 0
-        pages = max((len(changes) - start) / query.max_changes, key_bytes / query.max_bytes)
+            revision, start, first_row, key_bytes = changed, len(changes), number, 0
+        pages = max((number - first_row) / max_changes, key_bytes / max_bytes)
         if revision in incomplete or pages >= LONG_REVISION_PAGES:
             if revision > first:
                 return HistoryPage(changes[:start], revision - 1, compacted)
             parts = _parts(mvcc.history(table, first), query)
             return RevisionInParts([], first, compacted, parts, [each for each in pending if each.revision == first])
-        changes.append(_change(pair))
-        size, key_bytes = size + len(pair.key) + len(pair.value), key_bytes + len(pair.key)
+        if wants(key := mvcc.key_of(row)):
+            changes.append(_change(mvcc.decode_pair(row)))
+        size, key_bytes = size + len(row), key_bytes + len(key)
     return HistoryPage(changes, state.revision, compacted)
 
 

@@ -28,6 +28,7 @@ import msgspec
 
 from ostraka.database.commands import Deletion, HistoryPage, KeyValue, RevisionInParts
 from ostraka.database.mvcc import UNREAD
+from ostraka.database.watches.unsynced import UnsyncedWatchers
 from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
 
@@ -135,7 +136,7 @@ class HistoryReader(Protocol):
     """Reads earlier changes from the applied state."""
 
     def read_history(self, first: int) -> HistoryPage | None:
-        """The next changes from this revision on. None: the state can't be read now."""
+        """The next changes from this revision on, at least of `wanted_keys`. None: the state can't be read now."""
 
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:
         """The key before this revision; None if it did not exist, or if that revision is compacted."""
@@ -184,8 +185,7 @@ class Watchers:
         self._limits: Final = limits
         self._index = WatchIndex()
         self._changed: dict[WatchedRange, None] = {}  # Ranges with pending changes.
-        # Unsynced watchers, by `next_revision`. The watchers of the first key are served next.
-        self._unsynced: dict[int, dict[Watcher, None]] = {}
+        self._unsynced: Final = UnsyncedWatchers()
         self._blocked: dict[Sink, dict[Watcher, None]] = {}
         self.held: Final[dict[int, dict[Watcher, None]]] = {}  # By `next_revision`.
         self._long_reads: Final[deque[Iterator[int]]] = deque()  # Only the first one runs, which bounds their memory.
@@ -202,20 +202,24 @@ class Watchers:
     @property
     def slow_count(self) -> int:
         """The number of unsynced, blocked and held watchers."""
-        return sum(map(len, [*self._unsynced.values(), *self._blocked.values(), *self.held.values()]))
+        return len(self._unsynced) + sum(map(len, [*self._blocked.values(), *self.held.values()]))
 
     def intervals(self) -> Iterator[tuple[Interval, bool]]:
         """The ranges of all watchers that are not blocked, each with True if it needs previous values."""
-        for watched in self._index:
-            yield watched.interval, watched.prev_kv
-        for unsynced in self._unsynced.values():
-            for watcher in unsynced:
-                yield watcher.interval, watcher.filter.prev_kv
+        for index in (self._index, self._unsynced.index):
+            for watched in index:
+                yield watched.interval, watched.prev_kv
+
+    @property
+    def wanted_keys(self) -> Callable[[bytes], object]:
+        """The filter for `ReadHistory`: the keys of unsynced watchers."""
+        return self._unsynced.index.containing
 
     def may_read(self, revision: int) -> bool:
         """True if a watcher that is not blocked may still read this revision from the history."""
         batches = [batch.upto + 1 for batch in self._round if batch.watched_range is None]
-        return bool(self._long_reads) or any(start <= revision for start in [*self._unsynced, *self.held, *batches])
+        starts = [*self._unsynced.cohorts, *self.held, *batches]
+        return bool(self._long_reads) or any(start <= revision for start in starts)
 
     # Requests of clients.
 
@@ -232,11 +236,7 @@ class Watchers:
         if watcher.watched_range is not None:
             self._leave(watcher, watcher.watched_range)
         watcher.batch = None
-        unsynced = self._unsynced.get(watcher.next_revision, {})
-        if watcher in unsynced:
-            del unsynced[watcher]
-            if not unsynced:
-                del self._unsynced[watcher.next_revision]
+        self._unsynced.discard(watcher)
         self._blocked.get(watcher.sink, {}).pop(watcher, None)
         self.held.get(watcher.next_revision, {}).pop(watcher, None)
 
@@ -395,7 +395,7 @@ class Watchers:
             if batch.watched_range is None:
                 watcher.batch = None
                 if watcher.watched_range is None:
-                    self._mark_unsynced(watcher)
+                    self._unsynced.add(watcher)
         return 1 + (size >> 12)
 
     def _answer_progress(self) -> None:
@@ -416,12 +416,10 @@ class Watchers:
         if watcher.next_revision > self.revision:
             self._join(watcher)
         else:
-            self._mark_unsynced(watcher)
+            self._unsynced.add(watcher)
 
     def _join(self, watcher: Watcher) -> None:
-        watcher.watched_range = watched = self._index.get_or_add(watcher.interval)
-        watched.watchers[watcher] = None
-        watched.prev_kv |= watcher.filter.prev_kv
+        watcher.watched_range = self._index.add_watcher(watcher)
 
     def _leave(self, watcher: Watcher, watched: WatchedRange) -> None:
         watcher.watched_range = None
@@ -430,9 +428,6 @@ class Watchers:
             self.pending_bytes -= watched.pending_bytes
             watched.pending_bytes, watched.pending = 0, []
             self._index.remove(watched)
-
-    def _mark_unsynced(self, watcher: Watcher) -> None:
-        self._unsynced.setdefault(watcher.next_revision, {})[watcher] = None
 
     def _block(self, watcher: Watcher) -> None:
         watcher.batch = None
@@ -453,33 +448,35 @@ class Watchers:
     # Reading the history.
 
     def _sync_from_history(self) -> int | None:
-        """Read a page of the history for the first unsynced watchers, and for all others that need these changes."""
-        first = next(iter(self._unsynced))
-        if not self._unblocked(first):
+        """Read a page of the history for the next cohort, and for all others that need these changes."""
+        cohort = self._unsynced.choose()
+        first = cohort.start
+        if all(watcher.sink.full for watcher in cohort.watchers):
+            self._take_unsynced(first, first)
             return 0
         page = self._reader.read_history(first)
         if page is None:
             return None
         if first < page.compact_revision:
-            self._end_as_compacted(self._unsynced.pop(first), page.compact_revision)
+            self._end_as_compacted(self._take_unsynced(first, first), page.compact_revision)
             return 0
         index = WatchIndex()
-        for start in [start for start in self._unsynced if first <= start <= page.upto]:
-            for watcher in self._unblocked(start):
-                if isinstance(page, RevisionInParts) and _may_hide(page.deletions, watcher.interval):
-                    self.held.setdefault(start, {})[watcher] = None
-                    continue
-                watched = index.get_or_add(watcher.interval)
-                watched.watchers[watcher] = None
-                watched.prev_kv |= watcher.filter.prev_kv
-            self._unsynced.pop(start, None)
         if isinstance(page, RevisionInParts):
+            for watcher in self._take_unsynced(first, first):
+                if _may_hide(page.deletions, watcher.interval):
+                    self.held.setdefault(first, {})[watcher] = None
+                else:
+                    index.add_watcher(watcher)
             self._long_reads.append(self._read_in_parts(index, page))
             return self._limits.history_changes
+        is_last = page.upto >= self.revision  # Then watchers without changes become synced, too.
+        for watcher in self._take_unsynced(first, page.upto, None if is_last else page.changes):
+            index.add_watcher(watcher)
         found, upto = self._changes_by_range(index, page, self._limits.previous_bytes)
+        self._unsynced.skip(first, upto)
         for watched in index:
             self._assign_batch(list(watched.watchers), found.get(watched, ()), upto)
-        return len(page.changes)
+        return max(len(page.changes), 0 if is_last else self._limits.history_changes)  # Unwanted ones were read, too.
 
     def _read_in_parts(self, index: WatchIndex, page: RevisionInParts) -> Iterator[int]:
         """Read one revision for the watchers of this index, and queue it. Yields the number of changes of each part."""
@@ -506,7 +503,7 @@ class Watchers:
                         self._end_as_compacted(watched.watchers, page.upto + 1)
                     for watcher in watched.watchers:
                         if not watcher.ended:  # Its range is read again, after the others have freed their memory.
-                            self._mark_unsynced(watcher)
+                            self._unsynced.add(watcher)
             yield len(part)
         with_previous = [watcher for watched in ranges for watcher in watched.watchers if watcher.filter.prev_kv]
         # The parts are from one moment, but a later compaction may have removed their previous values meanwhile.
@@ -523,15 +520,15 @@ class Watchers:
                 self.count -= 1
                 watcher.sink.compacted(watcher, revision)
 
-    def _unblocked(self, start: int) -> Collection[Watcher]:
-        """The unsynced watchers that continue at this revision. Those whose sinks are full become blocked."""
-        unsynced = self._unsynced[start]
-        for watcher in [watcher for watcher in unsynced if watcher.sink.full]:
-            del unsynced[watcher]
-            self._block(watcher)
-        if not unsynced:
-            del self._unsynced[start]
-        return unsynced
+    def _take_unsynced(self, first: int, last: int, changes: Sequence[Change] | None = None) -> list[Watcher]:
+        """As `UnsyncedWatchers.take`, but watchers whose sinks are full become blocked instead."""
+        ready = []
+        for watcher in self._unsynced.take(first, last, changes):
+            if watcher.sink.full:
+                self._block(watcher)
+            else:
+                ready.append(watcher)
+        return ready
 
     def _changes_by_range(
         self, index: WatchIndex, page: HistoryPage, previous_bytes: int
@@ -584,7 +581,7 @@ class Watchers:
             if upto >= self.revision:
                 self._join(watcher)
             elif batch is None:
-                self._mark_unsynced(watcher)
+                self._unsynced.add(watcher)
         if batch is not None:
             batch.long = long
             self._round.append(batch)

@@ -180,6 +180,13 @@ class WatchIndex:
                 self._has_ranges = True
         return watched
 
+    def add_watcher(self, watcher: Watcher) -> WatchedRange:
+        """Add a watcher to its range, and return the range."""
+        watched = self.get_or_add(watcher.interval)
+        watched.watchers[watcher] = None
+        watched.prev_kv |= watcher.filter.prev_kv
+        return watched
+
     def remove(self, watched: WatchedRange) -> None:
         del self._by_interval[watched.interval]
         if watched.interval.is_one_key:

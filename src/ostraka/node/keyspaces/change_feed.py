@@ -77,6 +77,7 @@ class ChangeFeed:
         self._waiting: Final[dict[Timestamp, list[Change]]] = {}  # Later changes, by revision.
         self._waiting_bytes = 0
         self._unobserved: Timestamp = 0  # Changes up to this revision may be missing in `_waiting`.
+        self._busiest: GroupId = 0  # The group whose changes have filled the last page of the history.
         self._turn_is_due = False
         self._is_closed = False
         for group in self._data.values():
@@ -91,16 +92,22 @@ class ChangeFeed:
             group.observers.remove(self._applied)
             group.on_installed.remove(self._installed)
 
-    def read_history(self, first: Timestamp, max_changes: int, max_bytes: int) -> HistoryPage | None:
+    def read_history(
+        self, first: Timestamp, max_changes: int, max_bytes: int, wants: Callable[[bytes], object] = bool
+    ) -> HistoryPage | None:
         """The next changes from this revision on. None: this node does not have all of them yet, after a move."""
         if not self._has_all_ranges():
             return None
-        query = ReadHistory(first, max_changes, max_bytes)
-        pages: list[HistoryPage] = [group.query(query) for group in self._data.values()]
+        pages: list[HistoryPage] = []
+        upto = self.revision
+        # All pages are cut off at the end of the shortest one. That is probably in the same group as the last time.
+        for number in sorted(self._data, key=lambda each: each != self._busiest):
+            pages.append(self._data[number].query(ReadHistory(first, max_changes, max_bytes, wants, upto)))
+            if pages[-1].upto < upto:
+                upto, self._busiest = pages[-1].upto, number
         compacted = max([page.compact_revision for page in pages])
         if first < compacted:
             return HistoryPage([], first - 1, compacted)
-        upto = min([self.revision, *[page.upto for page in pages]])
         # After a move, two groups have the same changes.
         found = {_order(each): each for page in pages for each in page.changes if each.revision <= upto}
         return HistoryPage(sorted(found.values(), key=_order), upto, compacted)

@@ -94,7 +94,9 @@ class PulledFeed:
             self._is_waiting = True
             self._keyspace.run(self._wait(), self._waited)
 
-    def read_history(self, first: Timestamp, max_changes: int, max_bytes: int) -> HistoryPage | None:
+    def read_history(
+        self, first: Timestamp, max_changes: int, max_bytes: int, wants: Callable[[bytes], object] = bool
+    ) -> HistoryPage | None:
         """The next watched changes from this revision on. None: ask again after the next `publish`."""
         found, self._page = self._page, None
         if found is not None and found[0] == first and self._is_covered(found[1]):

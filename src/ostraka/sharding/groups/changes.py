@@ -9,7 +9,7 @@ from typing import Final
 from ostraka.database import mvcc
 from ostraka.database.commands import HistoryPage, KeyValue, Range, RangeDone, ReadHistory
 from ostraka.model.machine import Change, TableView
-from ostraka.sharding.commands import UNDECIDED_REVISION, ReadChanges, Timestamp
+from ostraka.sharding.commands import ReadChanges, Timestamp
 from ostraka.sharding.groups.locks import contains
 
 ROW_BYTES: Final = 256
@@ -18,10 +18,13 @@ MAX_PREVIOUS_BYTES: Final = 64 << 20
 """Size of a revision in one group above which further previous values are `UNREAD`."""
 
 
-def _history(table: TableView, first: Timestamp, sub: int = 0) -> Iterator[tuple[KeyValue, int]]:
-    """All versions from this change on, each with its `sub`."""
-    for name, row in table.scan(b"h" + mvcc.encode_change_id(first, sub), b"i"):
-        yield mvcc.decode_pair(row), int.from_bytes(name[-4:], "big")
+def _history(table: TableView, first: Timestamp, last: Timestamp, sub: int = 0) -> Iterator[tuple[bytes, bytes]]:
+    """The rows of all versions from this change on, up to the revision `last`."""
+    return table.scan(b"h" + mvcc.encode_change_id(first, sub), b"h" + mvcc.encode_change_id(last + 1, 0))
+
+
+def _sub(name: bytes) -> int:
+    return int.from_bytes(name[-4:], "big")
 
 
 def read_history(table: TableView, query: ReadHistory, compacted: Timestamp) -> HistoryPage:
@@ -29,13 +32,16 @@ def read_history(table: TableView, query: ReadHistory, compacted: Timestamp) -> 
     if query.first_revision < compacted:
         return HistoryPage([], query.first_revision - 1, compacted)
     changes: list[Change] = []
-    size = 0
-    for pair, sub in _history(table, query.first_revision):
-        if (len(changes) >= query.max_changes or size >= query.max_bytes) and pair.mod_revision != changes[-1].revision:
-            return HistoryPage(changes, changes[-1].revision, compacted)
-        size += len(pair.key) + len(pair.value)
-        changes.append(Change(pair.mod_revision, pair.key, None, pair if pair.version else None, sub))
-    return HistoryPage(changes, UNDECIDED_REVISION, compacted)
+    size, previous = 0, b""
+    for number, (name, row) in enumerate(_history(table, query.first_revision, query.last_revision)):
+        is_full = number >= query.max_changes or size >= query.max_bytes
+        if is_full and mvcc.revision_of(row) != mvcc.revision_of(previous):
+            return HistoryPage(changes, mvcc.revision_of(previous), compacted)
+        size, previous = size + len(row), row
+        if query.wants(mvcc.key_of(row)):
+            pair = mvcc.decode_pair(row)
+            changes.append(Change(pair.mod_revision, pair.key, None, pair if pair.version else None, _sub(name)))
+    return HistoryPage(changes, query.last_revision, compacted)
 
 
 def read_changes(
@@ -49,22 +55,24 @@ def read_changes(
     changes: list[tuple[KeyValue, KeyValue | None, int]] = []
     latest: dict[bytes, KeyValue] = {}
     size = revision = 0
-    for pair, sub in _history(table, query.first, first_sub):
-        if pair.mod_revision > query.last:
-            break
-        if size >= query.max_bytes and pair.mod_revision != revision:
+    for name, row in _history(table, query.first, query.last, first_sub):
+        key, changed = mvcc.key_of(row), mvcc.revision_of(row)
+        if size >= query.max_bytes and changed != revision:
             return changes, revision, None
         if size >= 2 * query.max_bytes:
-            return changes, revision - 1, (sub, earlier + size)
-        revision = pair.mod_revision
-        size += ROW_BYTES + len(pair.key) + len(pair.value)
-        if contains(query.ranges[bisect_right(starts, pair.key) - 1], pair.key):
+            return changes, revision - 1, (_sub(name), earlier + size)
+        revision = changed
+        if not contains(query.ranges[bisect_right(starts, key) - 1], key):
+            size += ROW_BYTES + len(row)
+        else:
+            pair = mvcc.decode_pair(row)
+            size += ROW_BYTES + len(key) + len(pair.value)
             old: KeyValue | None = None
             if query.with_previous and pair.version != 1:
                 is_full = earlier + size > MAX_PREVIOUS_BYTES
                 old = mvcc.UNREAD if is_full else latest.get(pair.key) or _previous(table, pair, compacted)
                 size += 0 if old is None else len(old.value)
-            changes.append((pair, old, sub))
+            changes.append((pair, old, _sub(name)))
             latest[pair.key] = pair
     return changes, query.last, None
 

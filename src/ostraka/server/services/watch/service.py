@@ -187,7 +187,7 @@ class Watch:
     def read_history(self, first: int) -> HistoryPage | None:
         """Read a page of changes from this revision on. Return None if the state can't be read."""
         past: HistoryPage | None = self.member.query(
-            ReadHistory(first, self.limits.history_changes, self.limits.batch_bytes)
+            ReadHistory(first, self.limits.history_changes, self.limits.batch_bytes, self.watchers.wanted_keys)
         )
         return past
 

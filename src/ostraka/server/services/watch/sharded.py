@@ -170,7 +170,9 @@ class ShardedWatch(Watch):
         if self._is_new_feed:
             return None
         try:
-            page = self._feed.read_history(first, self.limits.history_changes, self.limits.batch_bytes)
+            page = self._feed.read_history(
+                first, self.limits.history_changes, self.limits.batch_bytes, self.watchers.wanted_keys
+            )
         except StorageError as failure:
             self.member.host.fail(failure)
             return None

@@ -201,6 +201,21 @@ async def test_a_take_waits_through_an_outage(endpoint, caplog):
             await taken(jobs)
 
 
+async def test_an_item_returns_if_its_take_is_cancelled_at_the_last_moment(endpoint, monkeypatch):
+    async def cancel_and_release(lock):
+        monkeypatch.undo()
+        waiting.cancel()
+        await lock.release()
+
+    monkeypatch.setattr(locks.AsyncLock, "release", cancel_and_release)
+    async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs:
+        waiting = asyncio.create_task(taken(jobs))
+        await until(lambda: keys(client, "__jobs/waiting/"))
+        await jobs.put("a")
+        await asyncio.wait([waiting])
+        assert waiting.cancelled() and (await taken(jobs)).value == b"a"
+
+
 async def test_a_queue_can_be_emptied_while_the_database_is_full(endpoint):
     async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs, sharing(client) as new:
         for value in "abc":

@@ -126,21 +126,28 @@ class QueueWorker(AsyncQueuedKey):
         taken = await self._take_first()
         if taken is not None:
             return taken
-        async with AsyncLock(self._calls, self._keys.waiting, self._ttl, self._own_lease):
-            while True:
-                taken = await self._take_first()
-                if taken is not None:
-                    return taken
-                if self.lost.is_set():
-                    raise NotOwner(f"this worker is lost: {self.lost.reason}")
-                revision, due = self._search.revision, self._search.next_due
-                pause = None if due is None else seconds_until(due)
-                await wait_for_any(
-                    wait_for_event(self._calls, revision, prefix=self._keys.ready, puts=True),
-                    wait_for_event(self._calls, revision, prefix=self._keys.delayed, puts=True),
-                    wait_for_event(self._calls, revision, prefix=self._keys.claims),
-                    self.lost.wait(FULL_PAUSE if self._skipped else pause),  # No event tells that one is given back.
-                )
+        try:
+            async with AsyncLock(self._calls, self._keys.waiting, self._ttl, self._own_lease):
+                while (taken := await self._take_first()) is None:
+                    await self._await_item()
+        except asyncio.CancelledError:
+            if taken is not None:  # The caller's time has ended during the release of the lock.
+                self._calls.in_background(self.return_item(taken, taken.pair.key))
+            raise
+        return taken
+
+    async def _await_item(self) -> None:
+        """Wait until the last search may have another result."""
+        if self.lost.is_set():
+            raise NotOwner(f"this worker is lost: {self.lost.reason}")
+        revision, due = self._search.revision, self._search.next_due
+        pause = None if due is None else seconds_until(due)
+        await wait_for_any(
+            wait_for_event(self._calls, revision, prefix=self._keys.ready, puts=True),
+            wait_for_event(self._calls, revision, prefix=self._keys.delayed, puts=True),
+            wait_for_event(self._calls, revision, prefix=self._keys.claims),
+            self.lost.wait(FULL_PAUSE if self._skipped else pause),  # No event tells that one is given back.
+        )
 
     @property
     def _own_lease(self) -> AsyncLease:

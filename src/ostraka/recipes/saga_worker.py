@@ -86,18 +86,20 @@ class SagaWorker(AsyncMirror):
         del self._tasks[key], self._edited[key]
 
     async def _try(self, record: KeyValue) -> bool:
-        """Continue a run. Returns False if another process has it.
+        """Continue a run. Returns False if another process may have it.
 
         All workers learn of a new run at once. So those that lose races wait for a random time. Meanwhile, the winner
         changes the record, and they need no request. The delays also give each worker another order of the runs.
         """
-        await asyncio.sleep(random.uniform(0, self._jitter))
+        jitter = self._jitter
+        await asyncio.sleep(random.uniform(0, jitter))
         async with self._slots:
-            if self.pairs.get(record.key) is not record:
+            is_too_early = self._jitter > 4 * (jitter + FIRST_JITTER)  # It has lost races while it waited for the slot.
+            if is_too_early or self.pairs.get(record.key) is not record:
                 return False
             has_won = await self._resume(record.key.removeprefix(self.prefix).decode())
         if has_won:
             self._jitter /= 2
-        elif record.version == 1:
+        elif not decode(record.value).attempts:
             self._jitter = min(2 * self._jitter + FIRST_JITTER, RESTART_PAUSE)
         return has_won

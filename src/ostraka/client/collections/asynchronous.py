@@ -18,6 +18,7 @@ from ostraka.client.collections.ranges import Ranges, encode_values
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
+from ostraka.client.connections import forks
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Answer, AsyncTransaction
 from ostraka.client.watch import AsyncWatch, Event, EventKind
@@ -105,9 +106,13 @@ class AsyncCollection(Generic[Row]):
         self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)])
         declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
         self._indexes: Final = Indexes(name, self._type, declared)
-        self._building: Final = asyncio.Lock()
+        self._building = asyncio.Lock()
         self._transaction: AsyncTransaction | None = None
         self._reader = self._reader_in(None)
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._building = asyncio.Lock()
 
     def within(self, transaction: AsyncTransaction) -> Self:
         """This collection in a transaction of the same client: `await orders.within(t).put(order)`."""

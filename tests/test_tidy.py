@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-import warnings
 from pathlib import Path
 
 import pytest
@@ -16,6 +15,7 @@ LINES_OF_A_FUNCTION = 60
 BANNED_NAMES = re.compile(r"(^|_)(utils?|helpers?|managers?|common|misc)($|_)", re.IGNORECASE)
 BANNED_CLASSES = re.compile(r"(Utils?|Helpers?|Manager|Common|Misc)$")
 UNEXPLAINED = re.compile(r"#\s*(TODO|FIXME|XXX|HACK)\b(?!\((?:#\d+|[^)]{10,})\):)")
+LONG_TIMEOUT = re.compile(r"Client\([^#]*\btimeout=[1-9]\d+[^#]*$")  # Without a comment.
 
 
 def named(path: Path) -> str:
@@ -42,16 +42,17 @@ def test_a_file_is_tidy(path: Path) -> None:
     for number, line in enumerate(text.splitlines(), 1):
         if UNEXPLAINED.search(line):
             wrong.append(f"line {number}: {line.strip()}: write the reason in brackets, or do it")
+        if path.name.startswith("test_") and LONG_TIMEOUT.search(line):
+            wrong.append(f"line {number}: use the default timeout, or give a reason: see tests/timeouts.py")
     assert not wrong, f"{named(path)}:\n  " + "\n  ".join(wrong)
 
 
-@pytest.mark.filterwarnings("default")
-def test_long_files_are_listed() -> None:
-    """Long files cause a warning, not a failure: a long file about one subject may stay whole."""
-    for path in FILES:
-        lines = path.read_text().count("\n")
-        if lines > LONG_FILE_LINES:
-            warnings.warn(f"{named(path)} has {lines} lines: split it if it has two subjects", stacklevel=1)
+def test_long_files_are_listed(record_property) -> None:
+    """`--tables` shows them. They cause no failure: a long file about one subject may stay whole."""
+    lengths = {named(path): path.read_text().count("\n") for path in FILES}
+    assert lengths, "no file was found"
+    long = [f"{lines:6} {name}" for name, lines in lengths.items() if lines > LONG_FILE_LINES]
+    record_property("table", "\n".join(["Split these files if they have two subjects:", *long]))
 
 
 def test_every_module_has_a_docstring() -> None:
@@ -63,4 +64,5 @@ def test_every_module_has_a_docstring() -> None:
 
 def test_violations_are_found() -> None:
     assert BANNED_NAMES.search("string_utils") and BANNED_CLASSES.search("ConnectionManager")
+    assert LONG_TIMEOUT.search("Client(url, time" + "out=30)") and not LONG_TIMEOUT.search("Client(url, timeout=0.5)")
     assert UNEXPLAINED.search("# TO" + "DO: later") and not UNEXPLAINED.search("# TO" + "DO(needs wire version 2): x")

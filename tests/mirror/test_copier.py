@@ -42,6 +42,7 @@ from tests.certificates import Authority
 from tests.client.proxy import Proxy
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
+from tests.timeouts import FOR_BULK_WORK
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS == "pbft", reason="a PBFT cluster can't be a mirror")]
 
@@ -62,7 +63,7 @@ class Site(AsyncExitStack):
         return self
 
     def client(self, endpoints, user="root", password="secret"):
-        return self.push_async_exit(AsyncClient(endpoints, timeout=30, user=user, password=password))
+        return self.push_async_exit(AsyncClient(endpoints, timeout=FOR_BULK_WORK, user=user, password=password))
 
     def copier(self, source=None, mirror=None):
         sides = [source or self.source.endpoints, mirror or self.mirror.endpoints]
@@ -211,14 +212,21 @@ async def test_a_mirror_serves_no_keys_and_no_backup_until_its_load_has_ended(tm
         for _ in range(2):  # The second time, point reads may be answered as a batch.
             calls = [site.new.call(f"/etcdserverpb.KV/{name}", request) for name, request in reads]
             assert all("only a part" in str(each) for each in await asyncio.gather(*calls, return_exceptions=True))
-        save = ["snapshot", "save", str(tmp_path / "file"), "--timeout", "30", "--endpoints", *site.mirror.endpoints]
+        save = [
+            "snapshot",
+            "save",
+            str(tmp_path / "file"),
+            f"--timeout={FOR_BULK_WORK}",
+            "--endpoints",
+            *site.mirror.endpoints,
+        ]
         assert await asyncio.to_thread(main, save) == 1 and "only a part" in capsys.readouterr().err
         await site.equal(site.follow())
 
 
 async def test_a_restored_source_does_not_delete_the_newer_keys_of_its_standby(tmp_path):
     async with Site(tmp_path, SERVE) as site:
-        backup = [str(tmp_path / "backup"), "--timeout", "30", "--endpoints", *site.source.endpoints]
+        backup = [str(tmp_path / "backup"), f"--timeout={FOR_BULK_WORK}", "--endpoints", *site.source.endpoints]
         assert await asyncio.to_thread(main, ["backup", "save", *backup]) == 0
         await site.old.put("newer", "1")
         await site.equal(follower := site.follow())
@@ -315,7 +323,7 @@ async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tm
         await site.equal()
         await site.new.put("k", "v")
         assert len(await source.alarms()) == 1
-        await asyncio.to_thread(main, ["doctor", "--timeout", "30", "--endpoints", *site.source.endpoints])
+        await asyncio.to_thread(main, ["doctor", f"--timeout={FOR_BULK_WORK}", "--endpoints", *site.source.endpoints])
         assert "keep the alarm" in " ".join(capsys.readouterr().out.split())
 
 
@@ -352,7 +360,7 @@ async def test_a_switch_names_a_key_whose_lease_the_source_has_lost(tmp_path, mo
 
 
 def test_each_side_has_its_own_certificates(tmp_path):
-    words = ["mirror", "switch", "--timeout", "30", "--max-pause", "30"]
+    words = ["mirror", "switch", f"--timeout={FOR_BULK_WORK}", "--max-pause", "30"]
     with ExitStack() as started:
         for option, prefix, command in (("--from", "--from-", ETCD), ("--endpoints", "--", SERVE)):
             authority = Authority(tmp_path / option)
@@ -379,8 +387,11 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
             each.start()
             page = page.replace(f"{name}1:2379", each.endpoints[0])
         assert not re.search(r":2379\b", page), "each address of the page must be replaced"
-        old, new, standby = [started.enter_context(Client(each.endpoints, timeout=30)) for each in clusters.values()]
-        lines = [[*shlex.split(each), "--timeout", "30"] for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)]
+        old, new, standby = [started.enter_context(Client(each.endpoints)) for each in clusters.values()]
+        lines = [
+            [*shlex.split(each), f"--timeout={FOR_BULK_WORK}"]
+            for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)
+        ]
         follow, status, switch, finish, stand_by, fail_over = lines
         copier = MemberProcess("copier", choose_addresses(1)[0], tmp_path)
         started.callback(copier.kill)
@@ -403,7 +414,18 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
         ]
         assert copier.process.wait(30) == 0
         assert (
-            main(["keyspace", "create", "orders", "--sharded", "--timeout", "30", "--endpoints", *new.endpoints]) == 0
+            main(
+                [
+                    "keyspace",
+                    "create",
+                    "orders",
+                    "--sharded",
+                    f"--timeout={FOR_BULK_WORK}",
+                    "--endpoints",
+                    *new.endpoints,
+                ]
+            )
+            == 0
         )
         copier.launch([*SERVE[:-1], *stand_by])
         for value in ("first", "second"):

@@ -45,6 +45,7 @@ from tests.process.recorder import until
 from tests.timeouts import FOR_BULK_WORK
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS == "pbft", reason="a PBFT cluster can't be a mirror")]
+WAIT = f"--timeout={FOR_BULK_WORK}"
 
 
 class Site(AsyncExitStack):
@@ -212,21 +213,14 @@ async def test_a_mirror_serves_no_keys_and_no_backup_until_its_load_has_ended(tm
         for _ in range(2):  # The second time, point reads may be answered as a batch.
             calls = [site.new.call(f"/etcdserverpb.KV/{name}", request) for name, request in reads]
             assert all("only a part" in str(each) for each in await asyncio.gather(*calls, return_exceptions=True))
-        save = [
-            "snapshot",
-            "save",
-            str(tmp_path / "file"),
-            f"--timeout={FOR_BULK_WORK}",
-            "--endpoints",
-            *site.mirror.endpoints,
-        ]
+        save = ["snapshot", "save", str(tmp_path / "file"), WAIT, "--endpoints", *site.mirror.endpoints]
         assert await asyncio.to_thread(main, save) == 1 and "only a part" in capsys.readouterr().err
         await site.equal(site.follow())
 
 
 async def test_a_restored_source_does_not_delete_the_newer_keys_of_its_standby(tmp_path):
     async with Site(tmp_path, SERVE) as site:
-        backup = [str(tmp_path / "backup"), f"--timeout={FOR_BULK_WORK}", "--endpoints", *site.source.endpoints]
+        backup = [str(tmp_path / "backup"), WAIT, "--endpoints", *site.source.endpoints]
         assert await asyncio.to_thread(main, ["backup", "save", *backup]) == 0
         await site.old.put("newer", "1")
         await site.equal(follower := site.follow())
@@ -323,7 +317,7 @@ async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tm
         await site.equal()
         await site.new.put("k", "v")
         assert len(await source.alarms()) == 1
-        await asyncio.to_thread(main, ["doctor", f"--timeout={FOR_BULK_WORK}", "--endpoints", *site.source.endpoints])
+        await asyncio.to_thread(main, ["doctor", WAIT, "--endpoints", *site.source.endpoints])
         assert "keep the alarm" in " ".join(capsys.readouterr().out.split())
 
 
@@ -360,7 +354,7 @@ async def test_a_switch_names_a_key_whose_lease_the_source_has_lost(tmp_path, mo
 
 
 def test_each_side_has_its_own_certificates(tmp_path):
-    words = ["mirror", "switch", f"--timeout={FOR_BULK_WORK}", "--max-pause", "30"]
+    words = ["mirror", "switch", WAIT, "--max-pause", "30"]
     with ExitStack() as started:
         for option, prefix, command in (("--from", "--from-", ETCD), ("--endpoints", "--", SERVE)):
             authority = Authority(tmp_path / option)
@@ -388,10 +382,7 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
             page = page.replace(f"{name}1:2379", each.endpoints[0])
         assert not re.search(r":2379\b", page), "each address of the page must be replaced"
         old, new, standby = [started.enter_context(Client(each.endpoints)) for each in clusters.values()]
-        lines = [
-            [*shlex.split(each), f"--timeout={FOR_BULK_WORK}"]
-            for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)
-        ]
+        lines = [[*shlex.split(each), WAIT] for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)]
         follow, status, switch, finish, stand_by, fail_over = lines
         copier = MemberProcess("copier", choose_addresses(1)[0], tmp_path)
         started.callback(copier.kill)
@@ -413,20 +404,7 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
             *[0] * 4,
         ]
         assert copier.process.wait(30) == 0
-        assert (
-            main(
-                [
-                    "keyspace",
-                    "create",
-                    "orders",
-                    "--sharded",
-                    f"--timeout={FOR_BULK_WORK}",
-                    "--endpoints",
-                    *new.endpoints,
-                ]
-            )
-            == 0
-        )
+        assert main(["keyspace", "create", "orders", "--sharded", WAIT, "--endpoints", *new.endpoints]) == 0
         copier.launch([*SERVE[:-1], *stand_by])
         for value in ("first", "second"):
             new.put("k", value)

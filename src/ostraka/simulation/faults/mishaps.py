@@ -1,0 +1,100 @@
+"""Mishaps: an operator's mistakes with disks and machines. Only the workload `operator` has them.
+
+They exceed what consensus tolerates. So a cluster may lose writes or stop, but `judges.mishaps` must still hold.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from ostraka.database.commands import UpdateMember, UpdateNode
+from ostraka.model.ids import roll
+from ostraka.simulation.faults.faults import Fault
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+    from ostraka.simulation.workloads.operator.operator import Operator
+
+
+class Mishap(Fault):
+    """A fault that happens when the operator's script calls it. It may leave nodes stopped."""
+
+    loses_data: ClassVar[bool] = True  # False: afterwards, the cluster must serve all acknowledged writes.
+
+    def happen(self, world: World, operator: Operator) -> None:
+        raise NotImplementedError
+
+
+class OlderCopies(Mishap):
+    name = "any nodes start from older copies of their disks"
+
+    def happen(self, world: World, operator: Operator) -> None:
+        """The copies are from one moment, or each from its own."""
+        nodes, count = operator.some_nodes(self._dice), len(operator.copies)
+        moment, is_common = roll(self._dice, count), self._dice.getrandbits(1)
+        moments = {node: moment if is_common else roll(self._dice, count) for node in nodes}
+        with operator.changing_disks(nodes, self._dice):
+            for node, number in moments.items():
+                world.note(f"n{node} gets copy {number + 1} of its disk")
+                operator.copies[number][node].put_into(world.members[node])
+
+
+class WipedNodes(Mishap):
+    name = "nodes start empty, with their old flags"
+
+    def happen(self, world: World, operator: Operator) -> None:
+        """One node, or all members."""
+        nodes = world.nodes if self._dice.getrandbits(1) else [self._pick(world.all_nodes)]
+        with operator.changing_disks(nodes, self._dice):
+            for node in nodes:
+                world.note(f"n{node} gets an empty disk")
+                operator.new_volume(node, is_restored=False).put_into(world.members[node])
+
+
+class SecondRestores(Mishap):
+    name = "a backup is restored twice"
+
+    def happen(self, world: World, operator: Operator) -> None:
+        """The second time, one of several members is forgotten. The data nodes keep their disks."""
+        forgotten = self._pick(world.nodes) if world.nodes[1:] else 0
+        for nodes in (world.nodes, [each for each in world.nodes if each != forgotten]):
+            with operator.changing_disks(nodes, self._dice):
+                for node in nodes:
+                    world.note(f"n{node} is restored from the backup")
+                    operator.new_volume(node, is_restored=True).put_into(world.members[node])
+            operator.work()
+
+
+class Clones(Mishap):
+    name = "a clone runs beside its original"
+    loses_data = False
+
+    def happen(self, world: World, operator: Operator) -> None:
+        """The clone calls the other nodes, and their calls reach the original. A lone node would never meet it."""
+        node = self._pick(world.all_nodes)
+        if -node not in world.members and world.all_nodes[1:]:
+            operator.meet()
+            world.note(f"n{node} is cloned")
+            clone = world.add_clone(node)
+            operator.copies[-1][node].put_into(clone)
+            clone.url, clone.is_reachable = world.members[node].url, False
+            clone.boot()
+
+
+class NewAddresses(Mishap):
+    name = "a node moves to another address"
+    loses_data = False
+
+    def happen(self, world: World, operator: Operator) -> None:
+        """It starts there before or after the operator has told the cluster."""
+        member = world.members[self._pick(world.all_nodes)]
+        operator.stop([member.node])
+        member.url = f"http://n{member.id}-{self.occurrences}:2380"
+        world.note(f"n{member.id} moves to {member.url}")
+        if member.is_member or self._dice.getrandbits(1):
+            operator.start([member.node])
+        operator.insist(UpdateMember(member.id, (member.url,)) if member.is_member else UpdateNode(member.describe()))
+        operator.start([member.node])
+
+
+MISHAPS: Final[tuple[type[Mishap], ...]] = (OlderCopies, WipedNodes, SecondRestores, Clones, NewAddresses)

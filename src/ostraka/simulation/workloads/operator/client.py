@@ -1,0 +1,99 @@
+"""A client that makes one call at a time. Each method runs the cluster until its call has ended, or is given up."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from ostraka.database.commands import Command, Compare, Failure, Put, Range, RangeDone, Txn, decode_reply, encode
+from ostraka.database.etcd_enums import CompareResult, CompareTarget
+from ostraka.model.ids import MILLISECOND, Dice, Duration, NodeId, roll
+from ostraka.model.requests import Request
+from ostraka.node.keyspaces.routes import Done
+from ostraka.simulation.judges.mishaps import Answers, Values
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+
+DEFAULT: Final = "default"
+SHARDED: Final = "sharded"
+KEYS: Final = (b"a", b"b", b"x", b"y")
+CALL_TIMEOUT: Final[Duration] = 200 * MILLISECOND
+
+_ALL_KEYS: Final = Range(b"a", b"z")
+
+
+class MarkingClient:
+    """Appends marks to keys of the default keyspace and of a sharded one: see `judges.mishaps`."""
+
+    def __init__(self, world: World, dice: Dice) -> None:
+        self.judges: dict[str, Answers] = {}  # By keyspace. Empty while answers may be wrong.
+        self._world: Final = world
+        self._dice: Final = dice
+        self._marks = 0
+
+    def begin_judging(self) -> None:
+        """Check all answers from now on."""
+        self.judges = self.judges or {DEFAULT: Answers(), SHARDED: Answers()}
+
+    def read(self, node: NodeId, keyspace: str) -> RangeDone | None:
+        """Read all keys. None: the node does not serve them."""
+        found: RangeDone | None = self.call(node, keyspace, _ALL_KEYS)
+        if found is not None and self.judges:
+            self._world.counts["a judged read"] += 1
+            self.judges[keyspace].read(node, values_of(found))
+        return found
+
+    def append(self, node: NodeId, keyspace: str) -> bool:
+        """Append a new mark to two keys in one transaction. Returns True if that was acknowledged."""
+        found = self.read(node, keyspace)
+        if found is None:
+            return False
+        self._marks += 1
+        mark, values, others = b"<%d>" % self._marks, values_of(found), list(KEYS)
+        keys = [others.pop(roll(self._dice, len(others))) for _ in range(2)]
+        unchanged = tuple(
+            [Compare(key, b"", CompareTarget.MOD, CompareResult.LESS, found.revision + 1) for key in keys]
+        )
+        done = self.call(node, keyspace, Txn(unchanged, tuple([Put(key, values.get(key, b"") + mark) for key in keys])))
+        if done is None or not done.succeeded:
+            return False
+        if self.judges:
+            self.judges[keyspace].acknowledged(mark)
+        return True
+
+    def call(self, node: NodeId, keyspace: str, command: Command) -> Any:
+        """The reply to a command; None after an error or a timeout."""
+        world = self._world
+        replies: list[Any] = []
+        if world.members[node].host is None:
+            return None
+        call = world.trace.called("client 1", node, f"{type(command).__name__} in {keyspace}")
+        world.members[node].post(partial(self._serve, node, keyspace, command, lambda reply, _: replies.append(reply)))
+        world.run_until(lambda: bool(replies), CALL_TIMEOUT)
+        reply = replies[0] if replies and not isinstance(replies[0], Failure) else None
+        world.trace.answered(call, "no result" if reply is None else "done", None if reply is None else True)
+        return reply
+
+    def _serve(self, node: NodeId, name: str, command: Any, done: Done) -> None:
+        """Answer as a server does."""
+        member = self._world.members[node]
+        host, group, keyspaces = member.host, member.group, member.keyspaces
+        assert host is not None and group is not None and keyspaces is not None, "called in a turn of its process"
+        keyspace = keyspaces.get(name)
+        if host.suspension and (name != DEFAULT or host.suspends_all):
+            done(None, None)
+        elif name == DEFAULT and command is _ALL_KEYS:
+            group.read_index(lambda error: done(None if error else group.query(command), error))
+        elif name == DEFAULT:
+            group.propose(Request(encode(command)), lambda reply, error: done(reply and decode_reply(reply), error))
+        elif keyspace is None:
+            done(None, None)
+        elif command is _ALL_KEYS:
+            keyspace.run(keyspace.coordinator.read(command), done)
+        else:
+            keyspace.run(keyspace.coordinator.execute(command), done)
+
+
+def values_of(found: RangeDone) -> Values:
+    return {each.key: each.value for each in found.kvs}

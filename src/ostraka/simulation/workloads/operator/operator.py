@@ -1,0 +1,246 @@
+"""The operator's script: work and take copies, have mishaps, work on, and then start all nodes.
+
+Some nodes stay stopped after a mishap. So the others use their counters and names again before they meet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    BeginPlacement,
+    Command,
+    CreatePlacedKeyspace,
+    ListNodes,
+    ReadStatus,
+)
+from ostraka.errors import ConfigurationError
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.machine import Outcome
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.simulation.faults import faults
+from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults, name_of
+from ostraka.simulation.faults.mishaps import MISHAPS, Mishap, OlderCopies
+from ostraka.simulation.judges.mishaps import LastCopies, Values
+from ostraka.simulation.tools.trace import FaultInjected, FaultsEnded
+from ostraka.simulation.workloads.operator.client import DEFAULT, KEYS, SHARDED, MarkingClient, values_of
+from ostraka.simulation.workloads.operator.volumes import Volume, new_volume, snapshot_of
+from ostraka.simulation.workloads.sharded import change_any_range
+
+if TYPE_CHECKING:
+    from ostraka.simulation.cluster.world import World
+
+T = TypeVar("T")
+
+OTHER_FAULTS: Final = (faults.Duplicates, faults.Delays, faults.OwnFlushes, faults.TornWrites)
+"""The faults that may accompany mishaps. None of them keeps nodes from meeting."""
+
+MEETING_TIME: Final[Duration] = 2 * SECOND
+"""Nodes that have all been running for this time count as having met."""
+ELECTION_TIME: Final[Duration] = 600 * MILLISECOND
+REPAIR_TIME: Final[Duration] = 2 * SECOND  # Enough for the planner to replace a node that seems dead.
+MAX_ATTEMPTS: Final = 20  # Of a command that the operator repeats.
+
+
+class Operator:
+    """No answer is wrong once all nodes have met, and no node deletes the last copy of a write."""
+
+    def __init__(self, world: World, dice: Dice) -> None:
+        if world.consensus.signs:
+            raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
+        self.served: Final[dict[NodeId, int]] = {}
+        self.copies: Final[list[dict[NodeId, Volume]]] = []  # The disks of all nodes, at several moments.
+        self._world: Final = world
+        self._dice: Final = world.dice("operator")
+        self._client: Final = MarkingClient(world, world.dice("workload"))
+        self._last_copies: Final = LastCopies(world)
+        self._replicas: Final = self._any((1, 3))
+        self._backup: Values = {}
+        self._further_keyspaces = 0
+        world.judge.has_one_history = False
+        world.max_restart_delay = SECOND  # A node that refuses to run is started again and again.
+
+    def draw_faults(self) -> list[PlannedFault]:
+        """One or two kinds of mishaps. After more, hardly any node would still answer."""
+        dice, kinds = self._world.dice("mishaps"), (OlderCopies, OlderCopies, OlderCopies, *MISHAPS)
+        drawn = dict.fromkeys([kinds[roll(dice, len(kinds))] for _ in range(1 + roll(dice, 2))])
+        return [*map(PlannedFault, drawn), *draw_faults(self._world.dice, OTHER_FAULTS)]
+
+    def run(self) -> None:
+        """Run the started cluster through the whole script. Raises AssertionError."""
+        world, must_serve = self._world, True
+        self._set_up()
+        for _ in range(3):
+            self.work()
+        for mishap in [each for each in world.faults if isinstance(each, Mishap)]:
+            for _ in range(1 + (roll(self._dice, 6) < mishap.strength - 1)):
+                if mishap.occurs():
+                    world.trace.add(FaultInjected, mishap.name, mishap.occurrences)
+                    must_serve &= not mishap.loses_data
+                    mishap.happen(world, self)
+                    self.work()
+        world.trace.add(FaultsEnded)
+        world.faults_ended = True
+        for fault in world.faults:
+            fault.end(world)
+        self.meet()
+        self._client.begin_judging()
+        self._call_all()
+        world.run_for(REPAIR_TIME)
+        if must_serve:
+            world.wait_until(self._call_all, "nodes serve, although no data was lost")
+        else:
+            world.counts["a cluster that serves on" if self._call_all() else "a cluster that refuses calls"] += 1
+        self.verdict()
+
+    def verdict(self) -> None:
+        self._last_copies.check()
+
+    def _set_up(self) -> None:
+        world = self._world
+        for _ in range(0 if world.scenario.data_nodes else self._any((0, 2, 3, 3))):
+            world.add_data_node()
+        world.wait_until(self._is_upgraded, "nodes have joined")
+        self._client.begin_judging()
+        self._create(SHARDED)
+        world.wait_until(self._call_all, "nodes have served a client")
+        found = self._client.read(world.nodes[0], DEFAULT)
+        self._backup = {} if found is None else values_of(found)
+
+    def _is_upgraded(self) -> bool:
+        groups = [each.group for each in self._world.members.values()]
+        return self._world.data_nodes.are_registered() and all(
+            each is not None and each.query(ReadStatus()).cluster_version == COMMAND_VERSION for each in groups
+        )
+
+    def _call_all(self) -> bool:
+        """Write at each node and each clone. Returns True if all nodes have served."""
+        calls = [(node, SHARDED) for node in self._world.members]
+        calls += [(node, DEFAULT) for node, member in self._world.members.items() if member.is_member]
+        refusing = [node for node, keyspace in calls if not self._client.append(node, keyspace) and node > 0]
+        return not refusing
+
+    # Ordinary work.
+
+    def work(self) -> None:
+        """Write, copy all disks, and change the catalog or a range. A keyspace that is missing is created again."""
+        world = self._world
+        self._create(SHARDED)
+        for _ in range(1 + roll(self._dice, 4)):
+            self._client.append(self._any(world.nodes), DEFAULT)
+            self._client.append(self._any(world.living_nodes), SHARDED)
+        world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
+        self.copies.append({node: snapshot_of(member) for node, member in world.members.items()})
+        self._any((self._move_group, self._move_group, self._create_another, self._change_range))()
+        world.run_for(roll(self._dice, ELECTION_TIME))
+
+    def insist(self, command: Command) -> None:
+        """Repeat a command of the default group until a member has executed it, or it seems hopeless."""
+        for _ in range(MAX_ATTEMPTS):
+            if self._client.call(self._any(self._world.nodes), DEFAULT, command) is not None:
+                return
+            self._world.run_for(100 * MILLISECOND)
+
+    def _create(self, name: str) -> None:
+        member = self._world.members[self._any(self._world.nodes)]
+        if member.group is not None and member.keyspaces is not None and member.keyspaces.get(name) is None:
+            nodes = self._any_replicas(member.group), self._any_replicas(member.group)
+            self.insist(CreatePlacedKeyspace(name, KEYS[2:3], self._replicas, nodes))
+            self._world.run_for(ELECTION_TIME)
+
+    def _create_another(self) -> None:
+        self._further_keyspaces += 1
+        self._create(f"other-{self._further_keyspaces}")
+
+    def _move_group(self) -> None:
+        member = self._world.members[self._any(self._world.nodes)]
+        if member.group is not None and member.keyspaces is not None and member.keyspaces.placer.placements.groups:
+            placed = self._any(list(member.keyspaces.placer.placements.groups.values()))
+            move = BeginPlacement(placed.group, placed.version, self._any_replicas(member.group), "the operator")
+            self._client.call(member.node, DEFAULT, move)
+            self._world.run_for(ELECTION_TIME)
+
+    def _change_range(self) -> None:
+        member = self._world.members[self._any(self._world.nodes)]
+        if member.keyspaces is not None and (keyspace := member.keyspaces.get(SHARDED)) is not None:
+            change = change_any_range(keyspace.coordinator, self._dice, KEYS)
+            member.post(partial(keyspace.run, change, lambda _result, _error: None))
+
+    def _any_replicas(self, catalog: Group) -> tuple[NodeId, ...]:
+        nodes = [each.id for each in catalog.query(ListNodes())]
+        return tuple([nodes.pop(roll(self._dice, len(nodes))) for _ in nodes[: self._replicas]])
+
+    def _any(self, choices: Sequence[T]) -> T:
+        return choices[roll(self._dice, len(choices))]
+
+    # Machines and disks.
+
+    def some_nodes(self, dice: Dice) -> list[NodeId]:
+        """The members, all nodes, or any of them."""
+        world = self._world
+        drawn = [node for node in world.all_nodes if dice.getrandbits(1)]
+        return (world.nodes, world.all_nodes, drawn, drawn)[roll(dice, 4)] or world.nodes
+
+    def stop(self, nodes: Sequence[NodeId]) -> None:
+        self._world.destroyed.update(nodes)  # The world does not restart these.
+        for node in nodes:
+            self._world.crash(node)
+
+    def start(self, nodes: Sequence[NodeId]) -> None:
+        """Start nodes at about the same time, and wait for their elections."""
+        world = self._world
+        world.destroyed.difference_update(nodes)
+        for node in nodes:
+            world.at(world.now + roll(self._dice, ELECTION_TIME // 3), partial(world.boot, node))
+        world.run_for(ELECTION_TIME)
+
+    def meet(self) -> None:
+        """Start all nodes, and give them the time to compare their histories."""
+        self.start(self._world.all_nodes)
+        self._world.run_for(MEETING_TIME)
+
+    def new_volume(self, node: NodeId, is_restored: bool) -> Volume:
+        """A new data directory for a node's flags."""
+        birth = self._world.members[node].birth
+        assert birth is not None, "the node has run before"
+        return new_volume(birth, 1 + self._dice.getrandbits(32), self._backup if is_restored else None)
+
+    @contextmanager
+    def changing_disks(self, nodes: Sequence[NodeId], dice: Dice) -> Iterator[None]:
+        """Stop these nodes while their disks are changed. Some others may be stopped, too, and stay so."""
+        self._last_copies.check()
+        self._client.judges.clear()
+        self.stop([*nodes, *(self.some_nodes(dice) if roll(dice, 4) else ())])
+        self._world.run_for(ELECTION_TIME)
+        yield
+        self._last_copies.take_stock()
+        self.start(nodes)
+
+    # The rest of `Workload`. The script needs none of these events.
+
+    def serve(self, node: NodeId, host: Host, group: Group) -> None: ...
+    def begin(self) -> None: ...
+    def end(self) -> None: ...
+    def died(self, node: NodeId) -> None: ...
+    def applied(self, outcome: Outcome) -> None: ...
+
+    def under_way(self) -> Sequence[object]:
+        return ()
+
+    def at_rest(self) -> bool:
+        return True
+
+
+def require_fitting_faults(workload: object, planned: Sequence[faults.Fault]) -> None:
+    """Raise ConfigurationError for a mishap in another workload, and for a fault that `Operator` does not support."""
+    for fault in planned:
+        if isinstance(workload, Operator) and not isinstance(fault, (*MISHAPS, *OTHER_FAULTS)):
+            names = ", ".join(map(name_of, (*MISHAPS, *OTHER_FAULTS)))
+            raise ConfigurationError(f"the workload operator has no fault {name_of(type(fault))}; it has {names}")
+        if isinstance(fault, Mishap) and not isinstance(workload, Operator):
+            raise ConfigurationError(f"the fault {name_of(type(fault))} needs --workload operator")

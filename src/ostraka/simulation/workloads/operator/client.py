@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.database.commands import Command, Compare, Failure, Put, Range, RangeDone, Txn, decode_reply, encode
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
-from ostraka.model.ids import MILLISECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.routes import Done
 from ostraka.simulation.judges.mishaps import Answers, Values
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 DEFAULT: Final = "default"
 SHARDED: Final = "sharded"
 KEYS: Final = (b"a", b"b", b"x", b"y")
-CALL_TIMEOUT: Final[Duration] = 200 * MILLISECOND
+CALL_TIMEOUT: Final[Duration] = SECOND
 
 _ALL_KEYS: Final = Range(b"a", b"z")
 
@@ -35,6 +35,25 @@ class MarkingClient:
     def begin_judging(self) -> None:
         """Check all answers from now on."""
         self.judges = self.judges or {DEFAULT: Answers(), SHARDED: Answers()}
+
+    def find_serving(self) -> list[tuple[NodeId, str]]:
+        """The nodes and keyspaces that answer a read. All are asked at once, so their timeouts don't add up."""
+        members = self._world.members
+        asked = [(node, name) for node, name in self.targets() if members[node].host is not None]
+        replies: dict[tuple[NodeId, str], object] = {}
+
+        def done(target: tuple[NodeId, str], reply: object, error: Exception | None) -> None:
+            replies[target] = reply
+
+        for node, name in asked:
+            members[node].post(partial(self._serve, node, name, _ALL_KEYS, partial(done, (node, name))))
+        self._world.run_until(lambda: len(replies) == len(asked), CALL_TIMEOUT)
+        return [each for each in asked if replies.get(each) is not None]
+
+    def targets(self) -> list[tuple[NodeId, str]]:
+        """Each node and clone, with each keyspace that it serves itself."""
+        members = self._world.members
+        return [(node, SHARDED) for node in members] + [(node, DEFAULT) for node in members if members[node].is_member]
 
     def read(self, node: NodeId, keyspace: str) -> RangeDone | None:
         """Read all keys. None: the node does not serve them."""

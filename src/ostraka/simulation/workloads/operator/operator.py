@@ -44,7 +44,7 @@ MEETING_TIME: Final[Duration] = 2 * SECOND
 """Nodes that have all been running for this time count as having met."""
 ELECTION_TIME: Final[Duration] = 600 * MILLISECOND
 REPAIR_TIME: Final[Duration] = 2 * SECOND  # Enough for the planner to replace a node that seems dead.
-MAX_ATTEMPTS: Final = 20  # Of a command that the operator repeats.
+MAX_ATTEMPTS: Final = 5  # Of a command that the operator repeats.
 
 
 class Operator:
@@ -120,10 +120,8 @@ class Operator:
 
     def _call_all(self) -> bool:
         """Write at each node and each clone. Returns True if all nodes have served."""
-        calls = [(node, SHARDED) for node in self._world.members]
-        calls += [(node, DEFAULT) for node, member in self._world.members.items() if member.is_member]
-        refusing = [node for node, keyspace in calls if not self._client.append(node, keyspace) and node > 0]
-        return not refusing
+        served = [each for each in self._client.find_serving() if self._client.append(*each)]
+        return all(each in served for each in self._client.targets() if each[0] > 0)
 
     # Ordinary work.
 
@@ -131,9 +129,9 @@ class Operator:
         """Write, copy all disks, and change the catalog or a range. A keyspace that is missing is created again."""
         world = self._world
         self._create(SHARDED)
-        for _ in range(1 + roll(self._dice, 4)):
-            self._client.append(self._any(world.nodes), DEFAULT)
-            self._client.append(self._any(world.living_nodes), SHARDED)
+        serving = [each for each in self._client.find_serving() if each[0] > 0]
+        for _ in range(2 + roll(self._dice, 6) if serving else 0):
+            self._client.append(*self._any(serving))
         world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
         self.copies.append({node: snapshot_of(member) for node, member in world.members.items()})
         self._any((self._move_group, self._move_group, self._create_another, self._change_range))()
@@ -144,13 +142,14 @@ class Operator:
         for _ in range(MAX_ATTEMPTS):
             if self._client.call(self._any(self._world.nodes), DEFAULT, command) is not None:
                 return
-            self._world.run_for(100 * MILLISECOND)
+            self._world.run_for(ELECTION_TIME)
 
     def _create(self, name: str) -> None:
         member = self._world.members[self._any(self._world.nodes)]
         if member.group is not None and member.keyspaces is not None and member.keyspaces.get(name) is None:
-            nodes = self._any_replicas(member.group), self._any_replicas(member.group)
-            self.insist(CreatePlacedKeyspace(name, KEYS[2:3], self._replicas, nodes))
+            splits = KEYS[2:3] if name == SHARDED else ()
+            nodes = tuple([self._any_replicas(member.group) for _ in range(len(splits) + 1)])
+            self._client.call(member.node, DEFAULT, CreatePlacedKeyspace(name, splits, self._replicas, nodes))
             self._world.run_for(ELECTION_TIME)
 
     def _create_another(self) -> None:

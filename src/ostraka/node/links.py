@@ -14,7 +14,7 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant,
 from ostraka.node.catalog.directory import Directory
 from ostraka.node.driver import Driver
 from ostraka.node.group import Group
-from ostraka.node.host_core import HostCore
+from ostraka.node.host_core import HostCore, Problem
 from ostraka.node.keyspaces.calls import PeerCalls
 from ostraka.node.recovery import forks
 from ostraka.node.recovery.probation import Probation
@@ -80,6 +80,7 @@ class Links:
         for node in sorted(data_nodes):
             known.setdefault(node, "")
         self._addresses = known
+        self._report_forks()
         default = next(iter(self._groups.values()))  # The configurations of the other groups follow this one.
         self._host.network.connect(dict.fromkeys(known, "") if self.is_passive else known, default.status().configured)
 
@@ -150,14 +151,18 @@ class Links:
             self._host.metrics.messages_discarded += 1
 
     def _has_same_history(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> bool:
-        is_known = sender in driver.eras.forked
-        if driver.eras.admits(sender, said, driver.applied):
-            return True
-        self._host.metrics.messages_discarded += 1
-        if not is_known:
-            self._host.say(f"{forks.describe(driver.id, f'{sender:x}')}; {forks.WAY_OUT}")
+        was_admitted = sender not in driver.eras.forked
+        is_admitted = driver.eras.admits(sender, said, driver.applied)
+        if is_admitted != was_admitted:
+            self._report_forks()
             self._groups[driver.id].catch_up()  # Only the side with a quorum serves local reads again.
-        return False
+        return is_admitted
+
+    def _report_forks(self) -> None:
+        """Report the forked replicas that still belong to their groups."""
+        groups = self._groups.values()
+        found = [(each.id, node) for each in groups for node in each.eras.forked if node in each.status().everyone]
+        self._host.report("fork", Problem(forks.describe(*min(found)), forks.WAY_OUT) if found else None)
 
     # Probation.
 

@@ -18,6 +18,7 @@ from ostraka.database.commands import VERSION_13, Keyspace
 from ostraka.errors import NotLeader, OstrakaError, Refused
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
 from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
 from ostraka.node.reads.waiting import Ready
 from ostraka.sharding.steps import Work
 from ostraka.sharding.tears import Tear, find_tear
@@ -40,7 +41,7 @@ class GroupChecks:
         """`version`: the cluster's command version. `run` runs a work of the keyspace."""
         self.passed: Final = {keyspace.ledger}  # The groups that get steps.
         self.tears: Final[dict[GroupId, Tear]] = {}
-        self.has_ended = False
+        self._has_ended = False
         self._host: Final = host
         self._keyspace: Final = keyspace
         self._version: Final = version
@@ -51,11 +52,17 @@ class GroupChecks:
         self._skipped: Final[set[GroupId]] = set()  # They have passed because some nodes don't know the queries.
         self._lives: Final[dict[NodeId, int]] = {}  # The last process of each of the ledger's nodes.
 
-    @property
-    def problem(self) -> str:
-        """The tear in an operator's words; "": none is known."""
-        if not self.tears:
-            return ""
+    def end(self) -> None:
+        """Check and report no more, since the keyspace was deleted."""
+        self._has_ended = True
+        self._report()
+
+    def _report(self) -> None:
+        is_torn = self.tears and not self._has_ended
+        problem = Problem(self._description(), WAY_OUT, outage=True) if is_torn else None
+        self._host.report(f"tear {self._keyspace.number}", problem)
+
+    def _description(self) -> str:
         group = min(self.tears)
         return (
             f"the keyspace {self._keyspace.name} is torn, and is not served: its group {group} "
@@ -64,7 +71,7 @@ class GroupChecks:
 
     def refusal(self) -> Refused:
         """The error for requests while the keyspace is torn."""
-        return Refused(f"{self.problem}; {WAY_OUT}")
+        return Refused(f"{self._description()}: {WAY_OUT}")
 
     def wait(self, group: GroupId, ready: Ready) -> None:
         """Call `ready` when a group that has not passed was checked. It gets NotExecuted unless it has passed then."""
@@ -133,12 +140,11 @@ class GroupChecks:
             self.passed.add(group)
         else:
             self.tears[group] = tear
-        if self.tears and not was_torn:
-            self._host.say(str(self.refusal()))
-        elif was_torn and not self.tears:
+        self._report()
+        if was_torn and not self.tears:
             self._host.say(f"the groups of the keyspace {self._keyspace.name} agree again, so it is served")
 
     def _repeat(self, group: GroupId) -> None:
         self._paused.discard(group)
-        if not self.has_ended and not self._host.stopped:
+        if not self._has_ended and not self._host.stopped:
             self.begin(group)

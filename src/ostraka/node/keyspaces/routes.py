@@ -79,7 +79,8 @@ class Routes:
 
     def end(self) -> None:
         """Begin and serve no more steps, since the keyspace was deleted."""
-        self.has_ended = self.checks.has_ended = True
+        self.has_ended = True
+        self.checks.end()
         for route in list(self._routes.values()):
             route.remove_replica()
 

@@ -34,10 +34,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[Index, list[Era]]).decode
 
 
-def describe(group: GroupId, other: str) -> str:
+def describe(group: GroupId, other: NodeId) -> str:
     """A fork in an operator's words."""
     name = "the default group" if group == DEFAULT_GROUP else f"the group {group}"
-    return f"this node and {other} have different histories of {name}, so some disks are older copies"
+    return f"this node and node {other:x} have different histories of {name}, so some disks are older copies"
 
 
 class Eras:

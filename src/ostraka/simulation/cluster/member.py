@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 CLUSTER: Final = 0xC1
 FIRST_DISK: Final = 0xD15C00
 REPAIR_AFTER: Final[Duration] = 1500 * MILLISECOND  # Some faults last longer, so nodes return from the dead.
+ALARMS: Final = ("strangers", "fork", "tear")  # Keys of the problems that only an operator can cause.
 OWN_MACHINE_ROW: Final = b"z own"  # The table row with the state of a user's own state machine.
 
 
@@ -117,8 +118,11 @@ class SimulatedMember:
         """Create a member. Without a birth record, it joins a running cluster, and creates one at its first start."""
         self.node: Final = node
         self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
-        self.is_member: Final = node not in DATA_NODE_IDS
-        self.zone = f"z{node % world.scenario.zones + 1}" if world.scenario.zones else ""
+        self.is_member: Final = self.id not in DATA_NODE_IDS
+        self.url = peer_url(self.id)
+        self.is_reachable = True  # False for a clone: calls to its URL reach the original.
+        self.disk_id = FIRST_DISK + self.id
+        self.zone = f"z{self.id % world.scenario.zones + 1}" if world.scenario.zones else ""
         self.computer: Final = Computer(world, node, world.dice(f"loop of n{node}"))
         self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))
         self.store = self._new_store()
@@ -129,7 +133,6 @@ class SimulatedMember:
         self.buckets: Buckets | None = None
         self.empty_disk_group: Group | None = None  # Set instead of `group` while a process runs with an empty disk.
         self.removed = False  # True: the member has learned that it was removed. It never starts again.
-        self.may_meet_strangers = False  # True if an operator may have begun another history.
         self.version = COMMAND_VERSION  # The command version that the member's program supports.
         self._world: Final = world
         self._config: Final = config
@@ -143,8 +146,8 @@ class SimulatedMember:
 
     def describe(self) -> Node:
         """The attributes that this node records in the catalog."""
-        own, urls = self.id, (peer_url(self.id),)
-        return Node(own, f"n{own}", urls, (), self.zone, own, FIRST_DISK + own, self.version, is_member=self.is_member)
+        own, urls = self.id, (self.url,)
+        return Node(own, f"n{own}", urls, (), self.zone, own, self.disk_id, self.version, is_member=self.is_member)
 
     def boot(self) -> None:
         """Start a process, unless one is running."""
@@ -167,8 +170,9 @@ class SimulatedMember:
         process = computer.process
         assert process is not None, "called in a turn of its process"
         birth = self.birth = self.birth or birth_of_joining_member(self._world.nodes, self.node)
-        disk = (FIRST_DISK if self._original_disk is None else 0xBAD000) + self.id
+        disk = self.disk_id if self._original_disk is None else 0xBAD000 + self.id
         endpoint = self._world.network.endpoint(computer, process, disk)
+        endpoint.url = self.url if self.is_reachable else None
         if self.table_is_damaged:
             self._world.note(f"n{self.node}: the table is damaged")
             self.table_is_damaged, self.store = False, self._new_store()
@@ -206,7 +210,7 @@ class SimulatedMember:
             self._world.note(f"n{self.node} can't start: {error}")
             self.crash()
             return
-        if self.node < 0:
+        if self.node < 0 and self.node in self._world.traitors:
             host.log.own.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
         if host.log.wal.torn:
             computer.count("a torn tail cut")
@@ -238,7 +242,7 @@ class SimulatedMember:
                 NodeRegistration(host, group, self.describe()).start()
 
         CatalogPublisher(host, group)
-        info = MemberInfo(self.id, birth.name, (peer_url(self.id),), ())
+        info = MemberInfo(self.id, birth.name, (self.url,), ())
         lifecycle = MemberLifecycle(host, group, birth, info, self._config.settings, self.version, registered)
         if self._original_disk is not None:
             self.empty_disk_group = group
@@ -296,8 +300,8 @@ class SimulatedMember:
 
     def _turned(self) -> None:
         """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
-        if self.host is not None and not self.may_meet_strangers:
-            alarm = self.host.suspension or self.host.problems.get("strangers")
+        if self.host is not None and self._world.judge.has_one_history:
+            alarm = self.host.suspension or [each for key, each in self.host.problems.items() if key.startswith(ALARMS)]
             assert not alarm, f"n{self.node} raises a false alarm: {alarm}"
         if self.group is not None:
             self._world.judge.after_turn(self.node, self.group)
@@ -316,14 +320,14 @@ class SimulatedMember:
     # Lost disks and restored images.
 
     def image(self) -> Image:
-        """An image of the stored data. No process may be running."""
-        return self.disk.image(), self.store.copy()
+        """An image of the durable data."""
+        return self.disk.image(), self.store.durable_copy()
 
     def restore(self, image: Image) -> None:
         """Replace the stored data by an earlier image. No process may be running."""
         files, store = image
         self.disk.restore(files)
-        self.store = store.copy()
+        self.store = store.durable_copy(self._flush)
 
     def lose_disk(self) -> None:
         """Crash the process, and replace the disk by an empty one."""

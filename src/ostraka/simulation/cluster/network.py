@@ -161,7 +161,7 @@ class SimulatedNetwork:
         node, peer = (self._endpoints.get(end) for end in link)
         if node is None or peer is None or link in self._cut:
             return
-        if (peer.id in node.addresses or node.id in peer.addresses) and not self._pass_gates(node, peer):
+        if (node.calls(peer) or peer.calls(node)) and not self._pass_gates(node, peer):
             return
         if peer.was_removed(node.id):
             if (peer.node, node.node) not in self._cut and peer.id in node.peers:
@@ -197,7 +197,7 @@ class SimulatedNetwork:
 
     def _may_connect(self, one: Endpoint, other: Endpoint) -> bool:
         """True if both processes accept the connection, and one of them knows the other's address."""
-        return one.admits(other) and other.admits(one) and (other.id in one.addresses or one.id in other.addresses)
+        return one.admits(other) and other.admits(one) and (one.calls(other) or other.calls(one))
 
     def _accept_each_other(self, one: Endpoint, other: Endpoint) -> bool:
         if not self._may_connect(one, other) or not self._pass_gates(one, other):
@@ -323,7 +323,8 @@ class Endpoint:
         self._computer: Final = computer
         self._process: Final = process
         self.peers: Set[NodeId] = frozenset()
-        self.addresses: Set[NodeId] = frozenset()  # Peers whose addresses this process knows.
+        self.addresses: Mapping[NodeId, str] = {}  # The addresses of peers, as far as this process knows them.
+        self.url: str | None = None  # The address at which this process can be called.
         self.was_removed: Callable[[NodeId], bool] = lambda node: False
         self.refusals: Refusals = TrustedRefusals()
         self.disk_conflict: Callable[[NodeId, int], str] = lambda node, disk: ""
@@ -340,12 +341,13 @@ class Endpoint:
     def connect(self, members: Mapping[NodeId, str], configured: Index = 0) -> None:
         self._computer.effect("connect")
         former, self.peers = self.peers, members.keys() - {self.id}
-        called, self.addresses = self.addresses, {member for member, url in members.items() if url}
+        called, self.addresses = self.addresses, {member: url for member, url in members.items() if url}
+        moved = {node for node, url in self.addresses.items() if called.get(node, url) != url}
         if configured and not self._configured:  # Data nodes that don't know this member have refused it so far.
-            called = set()
-        former = former - {node for node in self.addresses - called if node in DATA_NODE_IDS}  # Links on demand.
+            called = {}
+        on_demand = {node for node in self.addresses if node not in called and node in DATA_NODE_IDS}
         self._configured = configured
-        self._network.update_links(self, former)
+        self._network.update_links(self, former - on_demand - moved)
 
     def disconnect(self, peer: NodeId) -> None:
         self._computer.effect("disconnect")
@@ -365,6 +367,10 @@ class Endpoint:
             for _, gate, peer, peer_gate in sides:
                 gate.linked(peer.id, peer_gate.greeting())
         return True
+
+    def calls(self, other: Endpoint) -> bool:
+        """True if this process knows the address at which the other one listens."""
+        return other.url is not None and other.id != self.id and self.addresses.get(other.id) == other.url
 
     def admits(self, other: Endpoint) -> bool:
         """True if this process accepts connections of the other one.

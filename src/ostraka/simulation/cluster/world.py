@@ -52,6 +52,7 @@ from ostraka.simulation.workloads.levels import Levels
 from ostraka.simulation.workloads.locks import Locks
 from ostraka.simulation.workloads.mix.clients import Mix
 from ostraka.simulation.workloads.object_calls import as_workload
+from ostraka.simulation.workloads.operator.operator import Operator, require_fitting_faults
 from ostraka.simulation.workloads.permissions import Permissions
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided, Workload
@@ -73,6 +74,7 @@ MAX_EVENTS: Final = 500_000
 CLUSTER_SIZES: Final = (3, 3, 3, 3, 3, 5, 5, 1)
 # PBFT tolerates one traitor among four members, and two among seven.
 PBFT_CLUSTER_SIZES: Final = (4, 4, 4, 4, 3, 5, 7, 1)
+OPERATED_CLUSTER_SIZES: Final = (1, 3)  # With fewer members, more mishaps hit a quorum.
 
 
 class SeedFailed(Exception):
@@ -131,6 +133,8 @@ class World:
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
         self._sequence = 0
         dice = self.dice("plan")
+        if workload == "operator":
+            nodes = nodes or OPERATED_CLUSTER_SIZES[roll(dice, len(OPERATED_CLUSTER_SIZES))]
         nodes = _cluster_size(dice, consensus, nodes, min_nodes(faults or (), consensus))
         settings = settings or draw_settings(dice, self.dice, nodes if consensus.name == "multipaxos" else 0)
         config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, self.dice("pieces")))
@@ -152,6 +156,7 @@ class World:
         self._staged: Final = staged if staged is not None and staged.min_fault_duration else None
         self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
         self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
+        require_fitting_faults(self.workload, self.faults)
         self.damage_limits: Final = self._damage_limits(nodes, settings)
 
     def _add_first_nodes(self) -> None:
@@ -172,6 +177,8 @@ class World:
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:
         """Draw the faults of the run. Only faults that the engine tolerates with this number of nodes are drawn."""
+        if isinstance(self.workload, Operator):
+            return self.workload.draw_faults()
         kinds = drawable_faults(self.consensus, nodes, self.seed)
         if self.scenario.data_nodes:
             further = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
@@ -219,10 +226,14 @@ class World:
         """Run event by event until the condition holds. False: it did not hold within the timeout."""
         end = self.now + timeout
         while not condition():
-            if self._heap[0][0] > end:
+            if not self._heap or self._heap[0][0] > end:
                 return False
             self._process_until(self._heap[0][0])
         return True
+
+    def run_for(self, duration: Duration) -> None:
+        """Let virtual time pass."""
+        self._process_until(self.now + duration)
 
     def _process_until(self, until: Instant) -> None:
         heap, pop = self._heap, heapq.heappop
@@ -351,8 +362,12 @@ class World:
 
     def add_twin(self, traitor: NodeId) -> None:
         """Start a second process with the traitor's identity, on another computer."""
-        self.members[-traitor] = SimulatedMember(self, -traitor, self._config, self.members[traitor].birth)
-        self._become_traitor(-traitor)
+        self._become_traitor(self.add_clone(traitor).node)
+
+    def add_clone(self, node: NodeId) -> SimulatedMember:
+        """Add another computer with this node's identity, and an empty disk. It has the negative id."""
+        self.members[-node] = SimulatedMember(self, -node, self._config, self.members[node].birth)
+        return self.members[-node]
 
     def _become_traitor(self, node: NodeId) -> None:
         self.traitors.add(node)
@@ -415,6 +430,9 @@ class World:
         is_staged = self._staged is not None and not self.consensus.signs
         late = [each for each in self.faults if is_staged and not isinstance(each, Drift)]
         self.start(late)
+        if isinstance(self.workload, Operator):
+            self.workload.run()
+            return
         if self._staged is not None:
             self._staged.set_up()
             for fault in late:
@@ -594,5 +612,6 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     "sharded-leases": ShardedLeases,
     "buckets": BucketClients,
     "mix": Mix,
+    "operator": Operator,
 }
 """Workloads by the names that `--workload` accepts."""

@@ -15,6 +15,7 @@ from ostraka.model.ids import Dice, roll
 from ostraka.simulation.faults import data_loss, faults, link_faults
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
+from ostraka.simulation.faults.mishaps import MISHAPS
 from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
 from ostraka.simulation.faults.signed_lies import SignedLies
@@ -103,7 +104,8 @@ FIRST_SEED_WITH_CONNECTION_FAULTS: Final = 10_000
 """Lower seeds don't draw these faults, because tests, mutants and labs rely on their runs."""
 
 FAULTS_BY_NAME: Final = STANDARD_FAULTS | {
-    name_of(kind): kind for kind in (*CONNECTION_FAULTS, *BYZANTINE_FAULTS, *MIX_FAULTS, NodeChanges, ReplicaMoves)
+    name_of(kind): kind
+    for kind in (*CONNECTION_FAULTS, *BYZANTINE_FAULTS, *MIX_FAULTS, NodeChanges, ReplicaMoves, *MISHAPS)
 }
 """All faults by command-line name."""
 

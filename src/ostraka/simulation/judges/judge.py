@@ -85,6 +85,7 @@ class Judge:
     """
 
     def __init__(self, world: World, engine: str) -> None:
+        self.has_one_history = True  # False: an operator makes disks go back, so `judges.mishaps` takes over.
         self.replay: Final = Replay()
         self.effects: Final = self.replay.effects
         self._world: Final = world
@@ -104,6 +105,8 @@ class Judge:
 
     def checks(self) -> dict[str, object]:
         """The objects that make the checks, by the name of the check."""
+        if not self.has_one_history:
+            return {"answers and last copies": self._world.workload}
         engine = {
             re.sub(r"\B([A-Z])", r" \1", type(each).__name__).lower(): each for each in self._engine_judge.invariants
         }
@@ -124,6 +127,9 @@ class Judge:
                     return name
         return ""
 
+    def _is_checked(self, node: NodeId) -> bool:
+        return self.has_one_history and node not in self._world.traitors
+
     @property
     def length(self) -> Index:
         """The index of the last entry that any node has executed."""
@@ -131,7 +137,7 @@ class Judge:
 
     def began(self, node: NodeId, group: Group) -> None:
         """Check that a node that has just started has restored a decided state from its disk."""
-        if node in self._world.traitors:
+        if not self._is_checked(node):
             return
         if self._log_recorder is not None:
             self._log_recorder.observe(node, group.engine)
@@ -155,12 +161,12 @@ class Judge:
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> None:
         """Check a frame that a node sends."""
-        if node not in self._world.traitors:
+        if self._is_checked(node):
             self._engine_judge.sent(node, to, frame)
 
     def applied(self, node: NodeId, entry: Entry, outcome: Outcome) -> None:
         """Check that all nodes execute the same entries in the same order, with the same results. (Raft, Figure 3)"""
-        if node in self._world.traitors:
+        if not self._is_checked(node):
             return
         before = self._applied[node]
         assert entry.index == before + 1, f"n{node} executes entry {entry.index} after entry {before}"
@@ -196,13 +202,13 @@ class Judge:
     def read(self, node: NodeId, query: Any, answer: Any) -> None:
         """Check the answer of a node's database to a query."""
         group = self._world.members[node].group
-        if group is not None and node not in self._world.traitors:
+        if group is not None and self._is_checked(node):
             self.replay.read(group.applied, query, answer)
 
     def after_turn(self, node: NodeId, group: Group) -> None:
         """Check a node after each turn."""
         world = self._world
-        if node in world.traitors:
+        if not self._is_checked(node):
             return
         is_member = world.members[node].is_member
         if self._log_recorder is not None and is_member:

@@ -103,6 +103,13 @@ class MemoryStore:
         other._values, other._keys = dict(self._values), list(self._keys)
         return other
 
+    def durable_copy(self, post: Post | None = None) -> MemoryStore:
+        """A copy with the rows that would survive a crash now. `post`: for its flushes; None: as for this store."""
+        other = MemoryStore(post or self._post, self.misses_before_index)
+        other._values, other._keys, other._undo = dict(self._values), list(self._keys), self._undo
+        other.crash()
+        return other
+
     def read(self, key: bytes) -> bytes | None:
         value = self._values.get(key)
         return None if value is None else self._resolve(value)

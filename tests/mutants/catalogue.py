@@ -26,7 +26,7 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent.parent
 SOURCE = ROOT / "src"
 CATALOGUES = sorted(Path(__file__).parent.glob("*.toml"))
-USUAL_WORKLOADS = {"transactions": "sharded", "buckets": "buckets", "levels": "levels"}
+USUAL_WORKLOADS = {"transactions": "sharded", "buckets": "buckets", "levels": "levels", "operator": "operator"}
 
 
 def page_of(catalogue: Path) -> Path:

@@ -125,9 +125,11 @@ class SimulatedNetwork:
 
     def died(self, node: NodeId) -> None:
         """Break the connections of a crashed process. Frames in flight may still reach the next process of the node."""
-        self._endpoints.pop(node, None)
+        dead = self._endpoints.pop(node, None)
         refused = self.faults.closes_port()
         for peer in sorted(self._endpoints):
+            if dead is not None and dead.url is None and not dead.handshakes.get(self._endpoints[peer]):
+                continue  # The peer has refused this clone, and keeps its link to the original.
             if self._dice.getrandbits(1):
                 self._breaks[peer, node] = self._breaks.get((peer, node), 0) + 1
             self._notify((peer, node), up=False, refused=refused and (peer, node) not in self._cut)

@@ -61,6 +61,11 @@ class LastCopies:
         for (key, mark), nodes in self._holders.items():
             assert (key, mark) in stored, f"the last copies of {mark!r} in {key!r} were deleted: nodes {nodes} had them"
 
+    def deleting_nodes(self) -> list[NodeId]:
+        """The nodes that have deleted writes since their last flush."""
+        stored, durable = self._stored(is_durable=False), self._stored(is_durable=True)
+        return sorted({node for write, nodes in durable.items() for node in nodes if node not in stored.get(write, ())})
+
     def _stored(self, is_durable: bool) -> dict[tuple[bytes, bytes], list[NodeId]]:
         """The nodes that have each write, by its key and its mark."""
         holders: dict[tuple[bytes, bytes], list[NodeId]] = {}

@@ -133,6 +133,7 @@ class Operator:
         for _ in range(2 + roll(self._dice, 6) if serving else 0):
             self._client.append(*self._any(serving))
         world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
+        self._finish_deletions()
         self.copies.append({node: snapshot_of(member) for node, member in world.members.items()})
         self._any((self._move_group, self._move_group, self._create_another, self._change_range))()
         world.run_for(roll(self._dice, ELECTION_TIME))
@@ -186,9 +187,17 @@ class Operator:
         return (world.nodes, world.all_nodes, drawn, drawn)[roll(dice, 4)] or world.nodes
 
     def stop(self, nodes: Sequence[NodeId]) -> None:
+        self._finish_deletions()
         self._world.destroyed.update(nodes)  # The world does not restart these.
         for node in nodes:
             self._world.crash(node)
+
+    def _finish_deletions(self) -> None:
+        """Flush deletions. Otherwise the judge would take the rest of a rightly deleted replica for an intact copy."""
+        while nodes := self._last_copies.deleting_nodes():
+            for node in nodes:
+                self._world.members[node].flush_table()
+            self._world.run_for(10 * MILLISECOND)
 
     def start(self, nodes: Sequence[NodeId]) -> None:
         """Start nodes at about the same time, and wait for their elections."""

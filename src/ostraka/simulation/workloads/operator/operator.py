@@ -67,7 +67,8 @@ class Operator:
 
     def draw_faults(self) -> list[PlannedFault]:
         """One or two kinds of mishaps. After more, hardly any node would still answer."""
-        dice, kinds = self._world.dice("mishaps"), (OlderCopies, OlderCopies, OlderCopies, *MISHAPS)
+        dice = self._world.dice("mishaps")
+        kinds: tuple[type[Mishap], ...] = (OlderCopies, OlderCopies, OlderCopies, *MISHAPS)
         drawn = dict.fromkeys([kinds[roll(dice, len(kinds))] for _ in range(1 + roll(dice, 2))])
         return [*map(PlannedFault, drawn), *draw_faults(self._world.dice, OTHER_FAULTS)]
 

@@ -24,6 +24,7 @@ from rich.progress import Progress
 
 from ostraka.cli.paths import path_text
 from ostraka.consensus.engines import ENGINES
+from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import WORKLOADS
 from ostraka.simulation.faults.fault_plan import FAULTS_BY_NAME, STANDARD_FAULTS
@@ -67,7 +68,7 @@ def simulate(arguments: Sequence[str]) -> int:
         return _run_seed(scenario, options.trace)
     except BrokenPipeError:
         raise
-    except (ValueError, OSError) as error:
+    except (ValueError, ConfigurationError, OSError) as error:
         print(f"ostraka simulate: {error}", file=sys.stderr)
         return INCOMPLETE
 

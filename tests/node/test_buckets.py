@@ -144,6 +144,7 @@ def test_the_first_bucket_gives_no_data_to_a_member_whose_removal_was_allowed():
     for key in range(20):
         add(cluster, 1, b"%d" % key)
     assert not cluster.leader(DEFAULT_GROUP).keyspaces.placer.overview().nodes[3].takes_replicas
+    assert "is leaving" in cluster.do(c.ChangeRing(join(ring(cluster), RingMember(3)))).message
     change_members(cluster, 1, 2)
     cluster.kill(3)
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20

@@ -98,6 +98,10 @@ class Machine:
         self.server.host.flusher.flush(flushed.set)
         await flushed.wait()
 
+    async def restore(self, backup):
+        own = f"--name={self.name}", f"--data-dir={self.directory}", f"--initial-advertise-peer-urls={self.peer}"
+        await ostraka("snapshot", "restore", backup, *own, *self.flags)
+
     async def command(self, *words):
         return await ostraka(*words, f"--endpoints={self.url}", f"--timeout={WHILE_STARTING}")
 
@@ -159,6 +163,21 @@ async def start(*machines):
 
 async def kill(*machines):
     await asyncio.gather(*[each.kill() for each in machines])
+
+
+async def restored(machines, count, *flags):
+    """Members whose first state is in no log, as in any cluster that has written much."""
+    source = machines.new("source")
+    await source.start()
+    await source.put()
+    await source.command("snapshot", "save", backup := machines.directory / "backup.db")
+    await source.kill()
+    members = machines.plan(count)
+    for each in members:
+        await each.restore(backup)
+        each.flags += flags
+    await start(*members)
+    return members
 
 
 async def add_member(member, new):

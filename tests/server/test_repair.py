@@ -7,24 +7,8 @@ import pytest
 from ostraka.consensus.shared import log_recovery
 from ostraka.storage.table.damage import mark_damaged
 
-from .machines import Machines, add_member, kill, ostraka, start, until
+from .machines import Machines, add_member, kill, restored, start, until
 from .test_listener import in_loop
-
-
-async def restored(machines, count, *flags):
-    """Members whose first state is in no log, as in any cluster that has written much."""
-    source = machines.new("source")
-    await source.start()
-    await source.put()
-    await source.command("snapshot", "save", backup := machines.directory / "backup.db")
-    await source.kill()
-    members = machines.plan(count)
-    for each in members:
-        own = f"--name={each.name}", f"--data-dir={each.directory}", f"--initial-advertise-peer-urls={each.peer}"
-        await ostraka("snapshot", "restore", backup, *own, *each.flags)
-        each.flags += flags
-    await start(*members)
-    return members
 
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from ostraka.errors import (
     Corruption,
@@ -17,6 +18,12 @@ from ostraka.errors import (
 )
 from ostraka.model.effects import Why
 from ostraka.model.ids import NodeId
+from ostraka.storage.identity import RECOVER_ADVICE
+
+REPLACE_KEYSPACE_ADVICE: Final = (
+    "save the remaining data with `ostraka recover --save-keyspaces`, then delete the keyspace with --force, and "
+    "restore it (see docs/scaling.md)"
+)
 
 
 def rejection_error(why: Why) -> NotExecuted:
@@ -50,5 +57,5 @@ def stranded_error(damage: str, others: Iterable[NodeId]) -> Corruption:
     return Corruption(
         f"{damage}; and the other members are no quorum that this one could recover its log from, since "
         f"{', '.join(f'{other:x}' for other in others)} must recover their logs, too: what was acknowledged may be "
-        "lost; restore the cluster from a backup"
+        f"lost; {RECOVER_ADVICE}"
     )

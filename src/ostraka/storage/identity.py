@@ -20,9 +20,12 @@ RECOVER_ADVICE: Final = (
     "before you restore anything from a backup, stop all nodes, and give all their data directories to "
     "`ostraka recover`, which may save newer data"
 )
-REJOIN_ADVICE: Final = "remove this member from the cluster, and add it anew with an empty data directory"
+REJOIN_ADVICE: Final = (
+    "if the other nodes still serve all data, remove this node from the cluster, and add it anew with a new data "
+    f"directory; otherwise, {RECOVER_ADVICE}"
+)
 RESTORE_ADVICE: Final = (
-    f"restore this file, which never changes, from any copy of the data directory, or {REJOIN_ADVICE}"
+    f"restore this file, which never changes, from any copy of this data directory; without one, {REJOIN_ADVICE}"
 )
 _NEW: Final = "identity.new"
 

@@ -134,7 +134,7 @@ def check_own_state(replica: Replica) -> None:
     if digest_of(meta) != replica.stable.digest:
         raise Corruption(
             f"after entry {meta.index} the state of this member is not the one that a quorum has: its disk or memory "
-            "is faulty; remove the member and add it anew"
+            "is faulty; add and promote a new member, and then remove this one"
         )
     if meta.members != replica.configuration.members and meta.index > replica.configuration.since:
         reconfiguration.enter_configuration(replica, (Certified(meta, replica.stable),))

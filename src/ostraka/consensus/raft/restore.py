@@ -126,7 +126,7 @@ def recover(base: Position | None, entries: list[Entry], applied: SnapshotMeta) 
     if applied.index < before:
         raise MissingEntries(
             f"the log begins at index {before + 1}, but the state ends at {applied.index}: "
-            "the entries between are missing; restore the data directory from a backup, or add this member anew"
+            "the entries between are missing"
         )
     if not entries:
         return Log(applied.position, applied.stamp), False

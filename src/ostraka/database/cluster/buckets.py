@@ -121,6 +121,19 @@ def change_ring(table: TrackedTable, command: ChangeRing) -> Done | Failure:
     return Done()
 
 
+def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Done | Failure:
+    """`change_ring` since version 13. A draining node can't join, since its removal may have been checked already."""
+    stored = _ring_row(table.table)
+    for member in sorted(command.ring.holders - stored.ring.holders) if stored is not None else ():
+        node = nodes.find(table.table, member)
+        if node is not None and node.state is not NodeState.ACTIVE:
+            return _refusal(
+                f"node {member:x} is leaving the cluster: to keep it, run `ostraka node drain {member:x} --cancel`",
+                Code.FAILED_PRECONDITION,
+            )
+    return change_ring(table, command)
+
+
 def size_error(buckets: tuple[Bucket, ...], before: Ring, after: Ring) -> str:
     """The reason why a ring with fewer members is too small for the buckets, or ""."""
     size = len(after.members)

@@ -368,10 +368,9 @@ class Buckets:
         """
         known = self.known()
         ring = known.ring
-        if ring is not None and member in ring.lost:
-            return ""
         if ring is None or (member in ring.left and member not in ring.holders):
-            return self._keyspaces.placer.prepare_removal(member)
+            reason = self._keyspaces.placer.prepare_removal(member)
+            return "" if ring is not None and member in ring.lost else reason  # A lost disk gets no data.
         if member not in ring.holders:
             # The removal commits later. Meanwhile the member could join the ring, and get the only copy of a key.
             self._propose(exclude(ring, member))

@@ -34,7 +34,7 @@ from ostraka.database.commands import (
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.model.requests import Request
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
-from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, is_new
+from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, CorruptionChecks, ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.storage.identity import read_identity
@@ -95,7 +95,8 @@ class Processes:
         for number in range(2, MAX_PROCESSES + 1):
             folder, is_wanted = config.data_dir / f"process-{number}", number <= config.processes
             if (folder / REMOVED_FILE).exists():
-                log.warning("%s.%d was removed from the cluster: delete %s", config.name, number, folder)
+                each = process_config(config, number)
+                log.warning("%s was removed from the cluster: %s", each.name, deletion_advice(each))
             elif is_wanted or folder.exists():  # Its groups could lose their majority if it were left out.
                 self._configs.append(each := process_config(config, number))
                 require_free_ports(("--process-peer-port", each.listen_peer_urls))

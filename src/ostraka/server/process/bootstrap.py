@@ -17,7 +17,7 @@ import msgspec
 
 from ostraka.consensus.quorum import faulty
 from ostraka.database.commands import Node
-from ostraka.errors import ConfigurationError, Removed, Unavailable, WrongIdentity
+from ostraka.errors import ConfigurationError, Corruption, Removed, Unavailable, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
 from ostraka.model.signing import domain
 from ostraka.server.connections.sockets import ALL_ADDRESSES
@@ -25,7 +25,8 @@ from ostraka.server.process.adoption import has_etcd_data
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
-from ostraka.storage.identity import Identity, read_identity
+from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
+from ostraka.storage.log import hard_state
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
@@ -58,7 +59,8 @@ def must_join(config: ServerConfig) -> bool:
 
 def is_new(config: ServerConfig) -> bool:
     """True if the data directory has no data."""
-    return not (config.data_dir / "identity").exists() and not has_etcd_data(config.data_dir)
+    has_run = any((config.data_dir / name).exists() for name in ("identity", hard_state.FILE))
+    return not has_run and not has_etcd_data(config.data_dir)
 
 
 async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
@@ -197,6 +199,8 @@ def load_or_create_identity(
                 "keeps its key for life; give the one that it was first started with"
             )
         return found, birth
+    if hard_state.FILE in disk.names():  # A new birth record would replace the true one.
+        raise Corruption(f"the file identity is missing, though {config.data_dir} has data: {RESTORE_ADVICE}")
     disk_id = dice.getrandbits(63) + 1
     if joined is not None and joined.node is not None:
         node = joined.node
@@ -229,8 +233,8 @@ def find_member(config: ServerConfig, joined: JoinInfo) -> NodeId:
         if each.name:
             raise WrongIdentity(
                 f"member {each.member:x} at {','.join(each.peer_urls)} has been started before, as {each.name}, and "
-                f"{config.data_dir} holds no data: give it back its own data directory, or remove that member and add "
-                "it anew"
+                f"{config.data_dir} holds no data: give it back its own data directory, or, if that is lost, remove "
+                "that member and add it anew"
             )
         return each.member
     listed = "; ".join(f"{each.member:x} at {','.join(each.peer_urls)}" for each in joined.members)
@@ -292,8 +296,14 @@ def refuse_removed(config: ServerConfig) -> None:
         return
     again = "let it join again" if config.is_data_node else "add it as a new member with `ostraka member add`"
     raise Removed(
-        f"{config.data_dir}: {reason}, and never comes back under its old id; remove the directory, and {again}"
+        f"{config.data_dir}: {reason}, and never comes back under its old id; {deletion_advice(config)}; then {again}"
     )
+
+
+def deletion_advice(config: ServerConfig) -> str:
+    """The advice for a removed node. If it was down, its replicas may not have been replaced yet."""
+    directories = " and ".join(map(str, dict.fromkeys(config.directories)))
+    return f"{directories} can be deleted once `ostraka nodes` reports no problem"
 
 
 def record_removal(config: ServerConfig, reason: str) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 from ostraka.errors import ConfigurationError
 from ostraka.storage import identity
 from ostraka.storage.disk import Disk, Done, File, Loaded, make_directories
-from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME
+from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME, owner_of_log
 
 log = logging.getLogger("ostraka.server")
 
@@ -39,7 +39,8 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
     exists, known = (data_dir / identity.FILE).exists(), log_directory(data_dir)
     if exists and wal_dir != data_dir and _has_log(data_dir):
         if _has_log(wal_dir):
-            raise ConfigurationError(f"--wal-dir: {data_dir} and {wal_dir} both have a log: move one of them away")
+            advice = _two_logs_advice(data_dir, wal_dir)
+            raise ConfigurationError(f"--wal-dir: {data_dir} and {wal_dir} both have a log: {advice}")
         make_directories(wal_dir)
         log.warning(
             "--wal-dir has no effect yet, because the log of this member is still in %s: to move it, stop the member, "
@@ -60,6 +61,17 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
             f"volume, or move the log: mv {known}/wal-* {wal_dir}/"
         )
     return wal_dir
+
+
+def _two_logs_advice(data_dir: Path, wal_dir: Path) -> str:
+    """They may be the two parts of one log, whose move was interrupted."""
+    owner = owner_of_log(DirectoryFiles(wal_dir))
+    if owner is not None and owner != identity.read_identity(DirectoryFiles(data_dir, data_dir)):
+        return "the latter belongs to another data directory, so give a new --wal-dir"
+    twice = [each.name for each in sorted(data_dir.glob("wal-*")) if (wal_dir / each.name).exists()]
+    if not all((data_dir / name).read_bytes().startswith((wal_dir / name).read_bytes()) for name in twice):
+        return "one of them is an older copy, so move its files wal-* to a third directory"
+    return f"finish its move: mv {data_dir}/wal-* {wal_dir}/"
 
 
 def remember_log_directory(disk: Disk, data_dir: Path, wal_dir: Path) -> None:
@@ -87,9 +99,10 @@ def _has_log(directory: Path) -> bool:
 class DirectoryFiles:
     """Read access to the files of a data directory and its log, without a lock. The member may be running."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, log: Path | None = None) -> None:
+        """`log`: the directory of the log; by default, the recorded one."""
         self._path: Final = path
-        self._log: Final = log_directory(path)
+        self._log: Final = log or log_directory(path)
 
     def names(self) -> list[str]:
         return sorted({entry.name for path in (self._path, self._log) for entry in path.iterdir() if entry.is_file()})

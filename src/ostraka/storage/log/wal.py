@@ -34,6 +34,7 @@ import re
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -531,6 +532,14 @@ def has_all_records(disk: Files) -> bool:
     except Corruption:
         return False
     return True
+
+
+def owner_of_log(files: Files) -> Identity | None:
+    """The identity in the first undamaged header of the log. Raises NewerFormat, OSError."""
+    for name in _segment_names(files):
+        with suppress(Corruption):
+            return read_undamaged(name, files.read(name, HEADER_SIZE)).header.identity
+    return None
 
 
 def read_undamaged_records(files: Files, identity: Identity) -> tuple[list[list[Record]], list[str]]:

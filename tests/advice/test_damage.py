@@ -1,0 +1,162 @@
+"""The advice after damage keeps all data that still exists."""
+
+from __future__ import annotations
+
+import re
+import shutil
+
+import pytest
+
+from ostraka.consensus.shared import log_recovery
+from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
+from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, RESTORE_ADVICE
+from ostraka.storage.table.damage import mark_damaged
+from tests.server.machines import Machines, add_member, keyspace_on, kill, ostraka, restored, start, until
+from tests.server.test_listener import in_loop
+
+
+def damage(machine, pattern, offset=0):
+    for path in machine.directory.glob(pattern):
+        with path.open("r+b") as file:
+            file.seek(offset)
+            file.write(b"damage")
+
+
+def damage_log(machine):
+    damage(machine, "wal-*", 80)
+
+
+async def recover(first, *others, options=()):
+    """Follow `RECOVER_ADVICE`, and start the new cluster. Returns the output of the command."""
+    await kill(first, *others)
+    old, first.directory = first.directory, first.directory.with_name("recovered")
+    printed = await ostraka(
+        "recover", old, *[each.directory for each in others], f"--data-dir={first.directory}", *options
+    )
+    await first.start()
+    return printed
+
+
+async def run_printed_commands(machine, printed):
+    for command in re.findall(r" ostraka (.*)", printed):
+        await machine.command(*command.split())
+
+
+@pytest.mark.parametrize("name", ["identity", "birth"])
+@in_loop
+async def test_a_lost_file_is_restored_from_a_copy(tmp_path, name):
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        node = await machines.join("d", member)
+        for each in (node, member):
+            await each.kill()
+            (each.directory / name).rename(tmp_path / "copy")
+            assert RESTORE_ADVICE in await each.refusal()
+            (tmp_path / "copy").rename(each.directory / name)
+            await each.start()
+            assert await each.has()
+
+
+@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+@in_loop
+async def test_the_only_copies_are_recovered_without_their_small_files(tmp_path, engine):
+    async with Machines(tmp_path, f"--consensus={engine}") as machines:
+        [member] = await machines.found(1)
+        node = await machines.join("d", member)
+        await keyspace_on(node.id, member)
+        await kill(member, node)
+        for each in (member, node):
+            for name in ("birth", "identity"):
+                damage(each, name)
+                assert RESTORE_ADVICE in await each.refusal()
+        printed = await recover(member, node, options=[f"--save-keyspaces={tmp_path / 'saved'}"])
+        assert "join it with empty directories" in printed
+        shutil.rmtree(node.directory)
+        await node.start()
+        await run_printed_commands(member, printed)
+        assert await node.has() and await node.has(keyspace="orders")
+
+
+@in_loop
+async def test_a_member_that_has_lost_its_promises_is_replaced(tmp_path):
+    async with Machines(tmp_path) as machines:
+        lost, other, _ = await machines.found(3)
+        await lost.kill()
+        damage_log(lost)
+        damage(lost, "hard-state")
+        assert REJOIN_ADVICE in await lost.refusal()
+        await other.put("later")
+        lost.directory = tmp_path / "blank"
+        assert "if that is lost, remove the member and add it anew" in await lost.refusal()
+        lost.directory = tmp_path / "new"
+        lost.flags.append("--initial-cluster-state=existing")
+        assert "if that is lost, remove that member and add it anew" in await lost.refusal()
+        await other.command("member", "remove", lost.name)
+        await add_member(other, lost)
+        assert await lost.has() and await lost.has("later")
+
+
+@pytest.mark.parametrize("part", ["log", "table"])
+@in_loop
+async def test_one_of_two_members_is_damaged_and_the_other_is_newer_than_the_backup(tmp_path, part):
+    async with Machines(tmp_path) as machines:
+        first, second = await restored(machines, 2)
+        await first.put("later")
+        await first.kill()
+        damage_log(first) if part == "log" else mark_damaged(first.directory / "table", "a bad block")
+        assert RECOVER_ADVICE in await first.refusal()
+        await recover(first, second)
+        assert await first.has() and await first.has("later")
+
+
+@in_loop
+async def test_most_logs_are_damaged(tmp_path, monkeypatch):
+    monkeypatch.setattr(log_recovery, "STRANDED_AFTER_TIMEOUTS", 0)
+    async with Machines(tmp_path) as machines:
+        intact, *damaged = await machines.found(3)
+        await intact.flush()
+        await kill(intact, *damaged)
+        for each in damaged:
+            damage_log(each)
+            await each.launch()
+        outcomes = [each.server.outcome for each in damaged]
+        await until(lambda: any(each.done() and RECOVER_ADVICE in each.result() for each in outcomes))
+        await recover(intact, *damaged)
+        assert await intact.has()
+
+
+@in_loop
+async def test_a_backup_is_the_last_resort_and_does_not_replace_the_directory(tmp_path):
+    async with Machines(tmp_path) as machines:
+        [member] = await restored(machines, 1)
+        await member.kill()
+        mark_damaged(member.directory / "table", "a bad block")
+        with pytest.raises(AssertionError, match="restore a backup with `ostraka snapshot restore`"):
+            await ostraka("recover", member.directory)
+        with pytest.raises(AssertionError, match="give a new directory"):
+            await member.restore(tmp_path / "backup.db")
+        member.directory = tmp_path / "new"
+        await member.restore(tmp_path / "backup.db")
+        await member.start()
+        assert await member.has()
+
+
+@in_loop
+async def test_a_keyspace_without_a_quorum_is_saved_before_it_is_deleted(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(log_recovery, "STRANDED_AFTER_TIMEOUTS", 0)
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        node = await machines.join("d", member)
+        await member.command("keyspace", "create", "orders", "--sharded", "--groups=1", "--replicas=2")
+        await member.put(keyspace="orders")
+        await node.flush()
+        await kill(member, node)
+        damage_log(node)
+        await start(member, node)
+        await until(lambda: REPLACE_KEYSPACE_ADVICE in caplog.text)
+        await kill(member, node)
+        printed = await ostraka("recover", member.directory, node.directory, f"--save-keyspaces={tmp_path / 'saved'}")
+        await start(member, node)
+        await member.command("keyspace", "delete", "orders", "--yes", "--force")
+        await run_printed_commands(member, printed)
+        assert await member.has(keyspace="orders")

@@ -94,6 +94,12 @@ def test_an_interrupted_adoption_continues_and_a_later_restore_is_not_ignored(st
     (directory / "member.converted").rename(directory / "member")
     with pytest.raises(WrongIdentity, match="move everything else away"):
         adopt(directory)
+    directory.rename(earlier := tmp_path / "earlier")
+    shutil.move(earlier / "member", directory / "member")
+    for each in (directory, earlier):
+        adopt(each)
+        shutil.rmtree(each / "member.converted", ignore_errors=True)
+        assert read_state(each / "table").database.revision == 2
 
 
 def test_the_database_of_an_etcd_is_converted_only_if_it_has_all_writes_of_the_log(tmp_path, capsys):
@@ -114,6 +120,9 @@ def test_the_database_of_an_etcd_is_converted_only_if_it_has_all_writes_of_the_l
         with pytest.raises(WrongIdentity, match=r"holds the data of an etcd.*etcdctl snapshot save"):
             adopt(node.data)
         old.start()
+        tool("etcdctl", f"--endpoints={old.endpoints[0]}", "snapshot", "save", file := str(tmp_path / "advised.db"))
+        assert main(["snapshot", "restore", file, "--data-dir", str(tmp_path / "advised")]) == 0
+        assert "1 keys" in capsys.readouterr().out
         old.stop()
     shutil.copytree(node.data / "member" / "snap", tmp_path / "copy" / "member" / "snap")
     assert "etcd's log is not in" in convert(tmp_path / "copy")[1]

@@ -104,7 +104,7 @@ def require_finished(directory: Path) -> None:
     """Raise StorageError if the writing of this data directory was interrupted."""
     if is_unfinished(directory):
         raise StorageError(
-            f"{directory} is incomplete, because its restore is still running, or was interrupted: wait, or run "
+            f"{directory} is incomplete, because its restore is still running, or was interrupted: delete it, or run "
             "`ostraka snapshot restore` or `ostraka recover` again"
         )
 

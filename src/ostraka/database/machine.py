@@ -879,6 +879,8 @@ class Database:
         if is_fenced:
             clients |= dict.fromkeys((*get_args(AuthCommand), InKeyspace), self._refuse_as_corrupt)
         self._commands = self._member_commands | clients
+        if self._state.cluster_version >= VERSION_13:
+            self._commands[ChangeRing] = partial(self._notify_if_done, buckets.change_ring_of_active_nodes)
         if is_fenced:
             self._commands[DeleteBucket] = self._refuse_as_corrupt
         if full or self._alarms.has(AlarmKind.CORRUPT):

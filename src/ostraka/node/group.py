@@ -30,7 +30,7 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.reads.waiting import ReadWaiters, Ready
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.refresher import Refresher
-from ostraka.node.rejections import rejection_error, stopped_error, stranded_error
+from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, rejection_error, stopped_error, stranded_error
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
@@ -578,7 +578,7 @@ class Group(Driver):
             self._was_stranded = True
             self._host.say(
                 f"{self.log_damage}: group {self.id} of a sharded keyspace has no quorum of undamaged replicas, so it "
-                "does not serve: delete the keyspace with --force, and restore it (see docs/scaling.md)"
+                f"does not serve: {REPLACE_KEYSPACE_ADVICE}"
             )
 
     def _discarded(self, effect: effects.Discarded) -> None:

@@ -375,7 +375,7 @@ def find_mismatch(hello: Hello, mine: Hello) -> str:
     if hello.cluster != mine.cluster:
         return (
             f"cluster {hello.cluster:x} there, {mine.cluster:x} here: compare --initial-cluster and "
-            "--initial-cluster-token, or remove a data directory that is left from another cluster"
+            "--initial-cluster-token, or give a new --data-dir to a node whose data is left from another cluster"
         )
     if hello.consensus != mine.consensus:
         alike = "give all members the same --consensus and --phase2-quorum"

@@ -19,6 +19,7 @@ import msgspec
 
 from ostraka.backup.new_directory import require_finished
 from ostraka.backup.recovery.histories import changes, continues, require_one_history
+from ostraka.backup.recovery.lost_files import find_birth, find_identity
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restore import PartialCommits, raise_revision
 from ostraka.consensus.engines import ENGINES
@@ -51,8 +52,8 @@ from ostraka.node.snapshots.state_location import (
     stored_descriptor,
     stored_since,
 )
-from ostraka.storage.birth_record import Birth, read_birth
-from ostraka.storage.identity import Identity, read_identity
+from ostraka.storage.birth_record import Birth
+from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
 from ostraka.storage.log.segment import Record
@@ -133,10 +134,12 @@ def read_survivor(path: Path) -> Survivor:
             f"log-directory there"
         )
     files = DirectoryFiles(path)
-    identity = read_identity(files)
+    identity = find_identity(files)
     if identity is None:
         raise ConfigurationError(f"{path} is not a data directory of Ostraka: give the --data-dir of a member")
-    birth = read_birth(files)
+    records, damage = read_undamaged_records(files, identity)
+    birth, lost = find_birth(files, identity.member, path.stem, records)
+    damage += lost
     engine = ENGINES[birth.consensus.partition(":")[0]]
     if engine.name not in CONTINUE:
         raise ConfigurationError(
@@ -144,7 +147,6 @@ def read_survivor(path: Path) -> Survivor:
             "command can't tell which data is correct: start a member that you trust, save a backup of it with "
             "`ostraka snapshot save`, and restore it with --consensus raft"
         )
-    records, damage = read_undamaged_records(files, identity)
     try:
         kept = read_hard_states(files).groups
     except Corruption:  # The log has the same terms and votes.

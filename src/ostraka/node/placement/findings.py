@@ -13,15 +13,12 @@ from ostraka.node.host_core import Problem
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import obstacles
 from ostraka.node.placement.ring import dead_owners
+from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 
 NODE_STATES: Final = ("active", "full", "draining", "silent", "dead")
 MAX_NAMED_GROUPS: Final = 8
 
 _CHECK: Final = "check the process and the network of"  # A silent node may run, and only be cut off.
-_RESTORE: Final = (
-    "save the remaining data with `ostraka recover` unless you have a backup, delete the keyspace with --force, and "
-    "restore it"
-)
 
 
 def state_of(view: NodeView) -> str:
@@ -61,7 +58,7 @@ def problems(overview: Overview) -> Iterator[Problem]:
         return
     lost = [each for each in groups if _lacks_quorum(overview, groups[each])]
     if down := [each for each in lost if _absent(overview, [each])]:
-        advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {_RESTORE}"
+        advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
         yield Problem(f"there is no quorum in {_groups(down)}", advice, outage=True)
     if given_up := [each for each in lost if each not in down and overview.forked.intersection(groups[each].nodes)]:
         yield Problem(f"there is no quorum in {_groups(given_up)} without the removed nodes", _RESTORE, outage=True)
@@ -113,7 +110,7 @@ def _stranded(overview: Overview) -> Iterator[Problem]:
             damaged = set(overview.alive(nodes)).difference(overview.intact(group, nodes))
             if damaged and 2 * len(damaged) >= len(nodes) and not overview.alive([overview.usage_of(group).leader]):
                 what = f"the keyspace {keyspace.name} has too few replicas to repair the log of"
-                yield Problem(f"{what} {overview.names(damaged)}", _RESTORE, outage=True)
+                yield Problem(f"{what} {overview.names(damaged)}", REPLACE_KEYSPACE_ADVICE, outage=True)
                 break
 
 

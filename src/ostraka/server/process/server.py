@@ -98,7 +98,7 @@ from ostraka.server.tasks.member_lifecycle import (
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk, ThreadDisk
 from ostraka.storage.identity import FILE as IDENTITY
-from ostraka.storage.identity import RECOVER_ADVICE, Identity
+from ostraka.storage.identity import REJOIN_ADVICE, Identity
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
 from ostraka.storage.log.wal import has_all_records, require_known_format
@@ -336,7 +336,7 @@ class Server:
             if not can_refill and (birth.index or not has_all_records(disk)):
                 raise Corruption(
                     f"{damage}; it can't be rebuilt, because the log does not have all entries, and there is no quorum "
-                    f"without this member: {RECOVER_ADVICE}"
+                    f"without this member, as far as it knows: {REJOIN_ADVICE}"
                 ) from damage
             kept = (
                 f"{damage}: the damaged table is kept as {set_aside(path)}, and a new one is filled from the log or "
@@ -518,9 +518,7 @@ class Server:
         """The error for a removed member, whose data directory is marked as such."""
         reason = f"{self.kind} {self.host.identity.member:x} ({self.config.name}) was removed from the cluster"
         bootstrap.record_removal(self.config, reason)
-        return Removed(
-            f"{reason}: it takes no further part, and its data directory, {self.config.data_dir}, can be deleted"
-        )
+        return Removed(f"{reason}: it takes no further part, and {bootstrap.deletion_advice(self.config)}")
 
     def _tell_roster(self, tell: Callable[[wire.Roster | None], None]) -> None:
         """Send the present list of members to a new member, after a read index."""

@@ -23,6 +23,7 @@ from ostraka.model.placement import Placements, ReplicaState
 from ostraka.node.host_core import Problem
 from ostraka.node.placement.findings import missing_replicas, problems, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
+from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root
 from ostraka.server.rpc.member import Member, ServedBy
@@ -151,7 +152,7 @@ def _drain_objection(overview: Overview, node: Node) -> str:
             if node.id in each.nodes and not overview.may_have_quorum(each):
                 return (
                     f"group {each.group} of the keyspace {keyspace.name} has no quorum, so it can't move: start "
-                    f"{overview.names(each.nodes)}, or delete the keyspace with --force"
+                    f"{overview.names(each.nodes)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
                 )
             if node.id in each.target and machines < min(wanted, len(each.target)):
                 return (

@@ -160,3 +160,43 @@ async def test_a_keyspace_without_a_quorum_is_saved_before_it_is_deleted(tmp_pat
         await member.command("keyspace", "delete", "orders", "--yes", "--force")
         await run_printed_commands(member, printed)
         assert await member.has(keyspace="orders")
+
+
+@in_loop
+async def test_the_data_of_the_last_pbft_member_moves_to_raft(tmp_path):
+    async with Machines(tmp_path, "--consensus=pbft") as machines:
+        last, *others = await machines.found(4)
+        await last.put("later")
+        await kill(last, *others)
+        with pytest.raises(AssertionError, match="start a member that you trust"):
+            await ostraka("recover", last.directory)
+        await last.launch()
+        await last.command("snapshot", "save", tmp_path / "backup.db")
+        new = machines.new("new", "--consensus=raft")
+        await new.restore(tmp_path / "backup.db")
+        await new.start()
+        assert await new.has() and await new.has("later")
+
+
+@in_loop
+async def test_the_smaller_side_of_a_fork_is_saved_before_it_is_replaced(tmp_path, caplog):
+    async with Machines(tmp_path) as machines:
+        alone, *older = members = await machines.found(3)
+        await kill(*members)
+        for each in older:
+            shutil.copytree(each.directory, f"{each.directory}.copy", ignore=shutil.ignore_patterns("reserve"))
+        await start(*members)
+        await alone.put("forgotten")
+        await alone.flush()
+        await kill(*members)
+        for each in older:
+            each.directory = each.directory.with_suffix(".copy")
+        await start(*older)
+        await older[0].put("other")
+        await alone.launch()
+        await until(lambda: "save the data of the side without a quorum" in caplog.text)
+        await recover(alone)
+        assert await alone.has("forgotten")
+        await older[0].command("member", "remove", alone.name)
+        await add_member(older[0], new := machines.new("new"))
+        assert await new.has("other")

@@ -56,7 +56,7 @@ async def test_a_removed_process_is_deleted_and_joins_again(tmp_path, caplog):
 
 
 @in_loop
-async def test_a_log_in_two_directories_loses_no_part(tmp_path, monkeypatch):
+async def test_a_log_in_two_directories_loses_no_part(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(server, "staggered_policy", lambda chance: FlushPolicy(segment_size=16 << 10))
     async with Machines(tmp_path) as machines:
         other = machines.new("other", f"--wal-dir={tmp_path / 'taken'}")
@@ -78,6 +78,14 @@ async def test_a_log_in_two_directories_loses_no_part(tmp_path, monkeypatch):
         first.rename(log / first.name)
         (log / second.name).write_bytes(second.read_bytes()[:100])
         subprocess.run((await member.refusal()).partition("finish its move: ")[2], shell=True, check=True)
+        await member.start()
+        await member.kill()
+        member.flags.append(f"--wal-dir={member.directory}")
+        subprocess.run((await member.refusal()).partition("move the log: ")[2], shell=True, check=True)
+        member.flags.append(f"--wal-dir={tmp_path / 'new'}")
+        await member.start()
+        await member.kill()
+        subprocess.run(re.search("and run: (mv .*)", caplog.text)[1], shell=True, check=True)
         await member.start()
         assert await member.has() and await member.has("3" * 9000)
 

@@ -15,8 +15,8 @@ WITHOUT_USERS_DATA = ("checkers", "labs", "simulation", "harness", "cli/demo", "
 HELP_TEXTS = re.compile(r"add_argument|[pP]arser|Flag$")
 ADVICE = re.compile(
     r"(?:[:;,] |\. |\b(?:or|and|first|then) )(?:delete|remove|restore|wipe|empty|erase|discard) "
-    r"|`ostraka (?:\w+ )?(?:delete|remove|restore|recover)|--drop|can be deleted|\bempty (?:data )?(?:director|--data)"
-    r"|\b(?:rm|mv) |\bmove .*(?: away|directory)|\{(?:\w+_ADVICE|[\w.]*deletion_advice)",
+    r"|`ostraka (?:\S+ )?(?:delete|remove|restore|recover)|--drop|can be deleted|\bempty (?:data )?(?:director|--data)"
+    r"|\b(?:rm|mv) |\bmove .*(?: away|directory)|\{(?:[\w.]+_ADVICE|[\w.]*deletion_advice)",
     re.IGNORECASE,
 )
 

@@ -61,7 +61,9 @@ def problems(overview: Overview) -> Iterator[Problem]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
         yield Problem(f"there is no quorum in {_groups(down)}", advice, outage=True)
     if given_up := [each for each in lost if each not in down and overview.forked.intersection(groups[each].nodes)]:
-        yield Problem(f"there is no quorum in {_groups(given_up)} without the removed nodes", _RESTORE, outage=True)
+        yield Problem(
+            f"there is no quorum in {_groups(given_up)} without the removed nodes", REPLACE_KEYSPACE_ADVICE, outage=True
+        )
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
         absent = _absent(overview, weak)
         advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
@@ -71,7 +73,7 @@ def problems(overview: Overview) -> Iterator[Problem]:
         yield Problem(f"the loss of one zone would stop {_groups(crowded)}", advice)
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
-        advice = f"{_CHECK} {name}; if it never runs again, `ostraka bucket ring --drop {node:x}` restores them"
+        advice = f"{_CHECK} {name}; if its disk is lost, `ostraka bucket ring --drop {node:x}` restores them"
         yield Problem(f"copies of buckets are missing, since {name} is dead", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"

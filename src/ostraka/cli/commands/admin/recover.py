@@ -232,7 +232,7 @@ def _config(options: argparse.Namespace, first: Survivor, recovered: Recovered) 
         "wal-dir": options.wal_dir,
         "name": name,
         "initial-cluster": options.initial_cluster,
-        "initial-cluster-token": options.initial_cluster_token or first.birth.token,
+        "initial-cluster-token": options.initial_cluster_token or first.birth.token or None,
         "initial-advertise-peer-urls": urls or ",".join(recovered.peer_urls(first)),
         "consensus": options.consensus or first.birth.consensus.partition(":")[0],
         "phase2-quorum": options.phase2_quorum,

@@ -23,7 +23,7 @@ from ostraka.model.requests import Batch, Request, unpack
 from ostraka.node.snapshots.state_location import record_decoder
 from ostraka.sharding.commands import decode_command as decode_sharded_command
 from ostraka.storage.birth_record import read_birth
-from ostraka.storage.identity import FILE, Identity, read_identity
+from ostraka.storage.identity import FILE, RECOVER_ADVICE, Identity, read_identity
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.log.segment import Contents
@@ -68,7 +68,7 @@ def _read_log(directory: Path, read: Callable[[DirectoryFiles, Identity], None])
         print(f"ostraka wal: {damage}", file=sys.stderr)
         print(
             "What to do: start the member. In a cluster of three or more members, it copies its log from the others.\n"
-            "For a single member, restore a backup, or save all undamaged records with `ostraka recover`.",
+            f"With fewer members, {RECOVER_ADVICE}.",
             file=sys.stderr,
         )
         return NOT_DONE

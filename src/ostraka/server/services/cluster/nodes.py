@@ -168,7 +168,10 @@ def _ring_objection(overview: Overview, node: Node) -> str:
     if node.id not in ring:
         return ""
     if not overview.alive([node.id]):
-        return f"it stores buckets, and does not answer: start it, or run `ostraka bucket ring --drop {node.id:x}`"
+        return (
+            "it stores buckets, and does not answer: start it, or, if its disk is lost, run "
+            f"`ostraka bucket ring --drop {node.id:x}`"
+        )
     others = [each for each in ring - {node.id} if each in overview.nodes and overview.nodes[each].takes_replicas]
     if any(len(others) < each.replicas for each in overview.buckets):
         return "too few nodes would be left for the replicas of the buckets: first add a node"

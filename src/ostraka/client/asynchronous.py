@@ -166,15 +166,15 @@ class AsyncClient(AsyncKV):
         """As `call`, but also returns the server's metadata after the reply. With `cluster_keys`, it is empty."""
         return await self._calls.call_with_trailers(path, request, timeout)
 
-    async def save_backup(self, path: str | os.PathLike[str]) -> int:
+    async def save_backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> int:
         """Save a backup of one of the endpoints in etcd's format, and return its size in bytes.
 
         The file appears under its name only when it is complete. It replaces an existing one. Raises OSError if it
-        can't be written.
+        can't be written. `stale`: also if the member has not caught up since its start, and may lack writes.
         """
         from ostraka.client.backup import save_backup
 
-        return await save_backup(self._calls, path)
+        return await save_backup(self._calls, path, stale)
 
     def session(self, *, consistency: str = "", max_staleness: float = 0.0, token: str = "") -> AsyncSession:
         """A session: its writes are retried until their outcome is known, and executed once.

@@ -19,6 +19,7 @@ from ostraka.client.connections.login import Tokens, explain
 from ostraka.client.connections.outcomes import error_of
 from ostraka.errors import NotExecuted, Refused
 from ostraka.files import WholeFile
+from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.paths import require_local
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
@@ -32,14 +33,15 @@ OnData = Callable[[int, int], None]
 log = logging.getLogger("ostraka.client")
 
 
-async def save_backup(calls: Calls, path: str | os.PathLike[str]) -> int:
+async def save_backup(calls: Calls, path: str | os.PathLike[str], stale: bool = False) -> int:
     """Save a backup from one of the endpoints, and return its size in bytes.
 
     The file is written under a temporary name, and renamed when it is complete and durable. An existing file is
     replaced. Raises OstrakaError, OSError.
     """
     with WholeFile(Path(require_local(os.fspath(path)))) as new:
-        trailers = await download_backup(calls, new.file)
+        level = ((CONSISTENCY, Consistency.EVENTUAL.value),) if stale else ()
+        trailers = await download_backup(calls, new.file, metadata=level)
         if missing := trailers.get(LEFT_OUT):
             log.warning("%s lacks the sharded keyspaces %s: save everything with ostraka backup save", path, missing)
         if missing := trailers.get(LEFT_OUT_BUCKETS):

@@ -145,7 +145,7 @@ def read_survivor(path: Path) -> Survivor:
         raise ConfigurationError(
             f"{path} belongs to a {engine.name.upper()} cluster, where each survivor may be faulty, so this "
             "command can't tell which data is correct: start a member that you trust, save a backup of it with "
-            "`ostraka snapshot save`, and restore it with --consensus raft"
+            "`ostraka snapshot save --stale`, and restore it with --consensus raft"
         )
     try:
         kept = read_hard_states(files).groups

@@ -36,6 +36,7 @@ LOCAL_READS: Final = frozenset(
 """The methods that wait. Diagnostic ones, such as Status and MemberList, must also work without a quorum."""
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
+_SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 _RUN: Final = "/ostraka.v1.Transactions/Run"
 _SHARDED_READS: Final = ("/etcdserverpb.KV/Range", _RUN)
 
@@ -48,6 +49,7 @@ def is_behind(rpc: Rpc) -> bool:
         rpc.member.group.read_waiters.is_behind
         and (path in LOCAL_READS or (path == _RUN and rpc.keyspace is None))
         and not (path in LEVELED_METHODS and names_level(head))
+        and not (path == _SNAPSHOT and head.metadata.get(CONSISTENCY) == Consistency.EVENTUAL)
     ):
         return True
     keyspace = rpc.keyspace

@@ -56,10 +56,11 @@ def save(arguments: Sequence[str]) -> int:
         "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one.",
     )
     parser.add_argument("file", type=path_argument)
+    parser.add_argument("--stale", action="store_true", help="also if the member has not caught up since its start")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     with open_client(options) as client:
-        size = client.save_backup(options.file)
+        size = client.save_backup(options.file, stale=options.stale)
     print_as(options.output, [f"{options.file}: {size} bytes saved"], ("file", "size"), [(options.file, size)], size)
     return DONE
 

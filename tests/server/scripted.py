@@ -69,6 +69,7 @@ class ScriptedHost:
         self.told_removed = False
         self.probation: object = None
         self.suspension = ""
+        self.problems = {}
 
     def now(self) -> int:
         return self.time

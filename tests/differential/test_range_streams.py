@@ -3,6 +3,7 @@
 etcd has `RangeStream` only since 3.7. For an older one, its reply to `Range` stands for a stream of one part.
 """
 
+import asyncio
 from itertools import product
 
 import grpc
@@ -12,6 +13,7 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.conftest import create_keyspace
+from tests.server.machines import ostraka
 from tests.timeouts import WHILE_STARTING
 
 from .streams import DELETE, PUT, RANGE
@@ -65,8 +67,9 @@ def test_headers_and_ends_of_streams_are_those_of_etcd(tmp_path):
     with Cluster(tmp_path / "ours", 1, consensus="raft", command=SERVE, flags=FLAGS) as ours:
         ours.start()
         member = ours.nodes[0]
-        create_keyspace(member.endpoint, [b"h", b"p"], replicas=1)
         node = ours.add_data_node()
         ours.await_ready(nodes=[node])
+        asyncio.run(ostraka("node", "drain", node.name, "--endpoints", member.endpoint))  # So it gets no replica.
+        create_keyspace(member.endpoint, [b"h", b"p"], replicas=1)
         for reader, metadata in product((node, member), (((KEYSPACE, "sharded"),), ())):
             assert transcript(member, reader, metadata) == expected

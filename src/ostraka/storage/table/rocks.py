@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from itertools import groupby, zip_longest
 from operator import itemgetter
@@ -136,6 +136,19 @@ class Compactor:
         else:
             self._begin([done])
 
+    def remove_deleted(self, family: Any, start: bytes, end: bytes | None) -> Future[None]:
+        """See `deleted_rows.Remove`. A failure loses nothing, and the next flush reports a lasting one."""
+        self.writeback.expect_files()
+        return self._worker.submit(self._remove_deleted, family, start, end)
+
+    def _remove_deleted(self, family: Any, start: bytes, end: bytes | None) -> None:
+        if self._families.history is None:  # Its flush must not meet `Families.begin_history`.
+            return
+        files = [each for each in self._families.files(family) if end is None or each["start_key"] <= end]
+        self._require_room(2 * self.backlog() + sum([each["size"] for each in files if each["end_key"] >= start]))
+        family.compact_range(start, end, _rewriting_options())  # It first flushes all families.
+        self.flushed()
+
     def close(self) -> None:
         """Interrupt a running compaction. Afterwards, the database can only be closed."""
         self._closing = self.live_data.closing = True
@@ -169,9 +182,7 @@ class Compactor:
         RocksDB itself only merges files whose ranges overlap. Raises Overloaded if the disk has no room for the merged
         files. The next call then tries again.
         """
-        options = rocksdict.CompactOptions()
-        options.set_exclusive_manual_compaction(False)
-        options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force())
+        options = _rewriting_options()
         size = self._memtable // SMALL_FILES_PER_MEMTABLE
         files = self._families.files(self._families.history)
         overlapping = {file["name"] for file in _overlapping(files)}
@@ -250,6 +261,14 @@ class Compactor:
             return int(family.property_int_value(name) or 0)
         except Exception as error:
             raise storage_error(self._path, error) from error
+
+
+def _rewriting_options() -> Any:
+    """Options for a compaction that also rewrites files of the last level, and lets others run beside it."""
+    options = rocksdict.CompactOptions()
+    options.set_exclusive_manual_compaction(False)
+    options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force())
+    return options
 
 
 def _spare_bytes(disk_bytes: int) -> int:

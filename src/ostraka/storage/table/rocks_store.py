@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -18,6 +18,7 @@ from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
+from ostraka.storage.table.deleted_rows import DeletedRows
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.prefetch import RocksPrefetcher
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, Compactor, new_cache, require_known_format, tuned
@@ -51,6 +52,7 @@ class RocksReader:
     def __init__(self, path: Path, families: Families) -> None:
         self._path: Final = path
         self._families: Final = families
+        self._deleted: Final = DeletedRows()
         self.min_referred_bytes: Final = MIN_REFERRED_BYTES
         self.misses_before_index: Final = MISSES_BEFORE_INDEX
         self._mark = os.urandom(MARK_BYTES)  # The first bytes of each reference.
@@ -74,17 +76,18 @@ class RocksReader:
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         families = self._families_with(start, stop)
         # With a lower bound, rocksdict finds no rows. So only forward scans have an end.
-        scans = [_Cursor(family, None if reverse else stop).scan(start, stop, reverse) for family in families]
+        end = None if reverse else stop
+        scans = [_Cursor(family, self._deleted, end).scan(start, stop, reverse) for family in families]
         stored = scans[0] if len(scans) == 1 else merge(*scans, reverse=reverse)
-        return self.rows(stored, _View(self._families) if self._has_references else None)
+        return self.rows(stored, _View(self._families, self._deleted) if self._has_references else None)
 
     def view(self) -> View:
-        return _ReaderView(self, _View(self._families))
+        return _ReaderView(self, _View(self._families, self._deleted))
 
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         families = self._families_with(start, stop)
         try:
-            yield from islice(merge(*[_Cursor(family, stop).keys(start) for family in families]), most)
+            yield from islice(merge(*[_Cursor(family, self._deleted, stop).keys(start) for family in families]), most)
         except Exception as error:
             raise self._failure(error) from error
 
@@ -169,6 +172,7 @@ class RocksStore(RocksReader):
             self._flush_db()
         self._flusher: Final = ThreadPoolExecutor(1, "ostraka-flush")
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
+        self._deleted.remove = self._rewriting.remove_deleted
 
     def read(self, key: bytes) -> bytes | None:
         if self.prefetcher.is_probing:
@@ -230,7 +234,7 @@ class RocksStore(RocksReader):
             for family in self._families.all():
                 # RocksDB rewrites files for each deleted range, so ranges without rows are not deleted. A deleted range
                 # begins with the key of a row, because `Families.files` needs this.
-                if first := next(_Cursor(family).scan(prefix, stop), None):
+                if first := next(_Cursor(family, self._deleted).scan(prefix, stop), None):
                     writes.delete_range(first[0], stop, self._families.handle_of(first[0]))
             self._families.common.write(writes, self._options)
             self._rewriting.live_data.range_deleted()
@@ -267,6 +271,7 @@ class RocksStore(RocksReader):
         self._rewriting.begin(compacted)
 
     def close(self) -> None:
+        self._deleted.remove = None
         self.prefetcher.close()
         self._flusher.shutdown()
         try:
@@ -330,8 +335,10 @@ class RocksStore(RocksReader):
 class _Cursor:
     """An iterator of RocksDB. It shows the rows as of its creation, and several scans can take turns with it."""
 
-    def __init__(self, family: Any, end: bytes | None = None) -> None:
+    def __init__(self, family: Any, deleted: DeletedRows, end: bytes | None = None) -> None:
         """`end`: the key at which all scans end. Without it, a scan also skips all deleted rows that follow its end."""
+        self._family: Final = family
+        self._deleted: Final = deleted
         self._end: Final = end  # RocksDB points into these bytes, and rocksdict does not keep them alive.
         options = rocksdict.ReadOptions()
         # Otherwise the event loop deletes the files that a compaction has replaced during the scan: 0.2 s for 300 MB.
@@ -349,8 +356,10 @@ class _Cursor:
 
     def keys(self, start: bytes) -> Iterator[bytes]:
         """The keys from this one to the end, as the cursor's only scan. Raises RocksDB's errors."""
-        valid, key_of, move = self._iterator.valid, self._iterator.key, self._iterator.next
+        valid, key_of, move = self._iterator.valid, self._iterator.key, self._mover(False)
+        began = perf_counter()
         self._iterator.seek(start)
+        self._stepped(start, False, began)
         while valid():
             yield key_of()
             move()
@@ -368,15 +377,16 @@ class _Cursor:
 
     def _rows(self, scan: int, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         iterator = self._iterator
-        valid, key_of, value_of, move = iterator.valid, iterator.key, iterator.value, iterator.next
+        valid, key_of, value_of, move = iterator.valid, iterator.key, iterator.value, self._mover(reverse)
         self._placed_by = scan
+        began = perf_counter()
         if reverse:
-            move = iterator.prev
             iterator.seek_for_prev(stop)
             if valid() and key_of() == stop:
-                move()
+                iterator.prev()
         else:
             iterator.seek(start)
+        self._stepped(stop if reverse else start, reverse, began)
         while valid() and start <= (key := key_of()) < stop:
             yield key, value_of()
             if self._placed_by != scan:
@@ -385,13 +395,34 @@ class _Cursor:
             move()
         iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
 
+    def _mover(self, reverse: bool) -> Callable[[], object]:
+        """The function that moves a scan to its next row."""
+        move: Callable[[], object] = self._iterator.prev if reverse else self._iterator.next
+        return partial(self._timed_move, move, reverse) if self._deleted.times_next_scan() else move
+
+    def _timed_move(self, move: Callable[[], object], reverse: bool) -> None:
+        origin, began = self._iterator.key(), perf_counter()
+        move()
+        self._stepped(origin, reverse, began)
+
+    def _stepped(self, origin: bytes, reverse: bool, began: float) -> None:
+        """Report the step from this key to the present place, if it was slow."""
+        seconds: float = perf_counter() - began
+        if seconds < self._deleted.slow_step:
+            return
+        reached: bytes | None = self._iterator.key() if self._iterator.valid() else None
+        if reverse:
+            self._deleted.note(self._family, reached or b"", origin, seconds)
+        else:
+            self._deleted.note(self._family, origin, reached or self._end, seconds)
+
 
 class _View:
     """The rows of all families at one moment. (rocksdict's snapshots change with later writes.)"""
 
-    def __init__(self, families: Families) -> None:
+    def __init__(self, families: Families, deleted: DeletedRows) -> None:
         self._families: Final = families
-        self._cursors: Final = [_Cursor(family) for family in families.all()]
+        self._cursors: Final = [_Cursor(family, deleted) for family in families.all()]
 
     def scan(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         """The rows between these keys. Raises RocksDB's errors."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from ostraka.database import commands as c
@@ -300,6 +301,20 @@ def test_a_page_has_one_key_more_than_its_limit(shard):
     ordered = c.Range(b"a", b"d", 1, sort_order=SortOrder.DESCEND, sort_target=SortTarget.VALUE, keys_only=True)
     assert [pair.value for pair in shard.read(ReadAt(ordered, 5)).kvs] == [b"old"] * 2
     assert shard.read(ReadAt(c.Range(b"a", b"d", count_only=True), 5)).count == 3
+
+
+def test_older_nodes_get_pages_in_the_format_that_they_know(shard):
+    commit(shard, 5, "abcd")
+    for fields in ({}, {"count_only": True}, {"sort_order": SortOrder.DESCEND}):
+        sent = msgspec.to_builtins(shard.read(ReadAt(c.Range(b"a", b"e", limit=1, **fields), 5)))
+        assert (sent[0], len(sent)) == (77, 5)
+
+
+def test_a_page_backwards_names_only_the_writers_of_its_own_keys(shard):
+    commit(shard, 5, "abcd")
+    shard.submit(prepare(txn(5, 1), "", "a"), prepare(txn(5, 2), "", "d"))
+    found = shard.read(ReadAt(c.Range(b"a", b"e", 1, sort_order=SortOrder.DESCEND), 5, backwards=True))
+    assert ([pair.key for pair in found.kvs], found.next, found.holders) == ([b"d", b"c"], b"b\0", (txn(5, 2),))
 
 
 def test_commands_of_the_ledger_are_refused(shard):

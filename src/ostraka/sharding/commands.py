@@ -749,7 +749,10 @@ class FoundAt(Reply, frozen=True, tag=77):
     count: int  # The number of all keys in the part of the range that was read.
     holders: tuple[TxnId, ...]  # Transactions with intents in this part.
     next: bytes = b""  # The key at which the unread part of the range begins; empty: all of it was read.
-    before: bytes = b""  # In place of `next` after a read backwards: the end of the unread part.
+
+
+class FoundBackwards(FoundAt, frozen=True, tag=99):
+    """The answer to a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse a further field."""
 
 
 class ReadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False):

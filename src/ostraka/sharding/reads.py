@@ -28,6 +28,7 @@ from ostraka.sharding.commands import (
     CLOSED,
     Forgotten,
     FoundAt,
+    FoundBackwards,
     FoundKeys,
     KeyRange,
     ListHeldRanges,
@@ -43,6 +44,7 @@ from ostraka.sharding.commands import (
     TxnId,
 )
 from ostraka.sharding.groups.locks import range_of
+from ostraka.sharding.groups.pages import read_and_unread
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share, size_of
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, propose
 from ostraka.sharding.routing import pieces_of
@@ -144,19 +146,17 @@ def read_snapshot(
             yield ReadIndex(group)
             pieces[place : place + 1] = pieces_of(snapshot.ranges, keys, at)
             continue
-        if backwards and found.next:  # An older node has begun with the first key. So read all, and sort them.
-            backwards = limited = False
+        if backwards and found.next and not isinstance(found, FoundBackwards):
+            backwards = limited = False  # An older node has begun with the first key. So read all, and sort them.
         pairs += found.kvs
         count += found.count
         size = size_of(found.kvs)
         if not share.add(size) or share.used > max_bytes:
             return RANGE_TOO_LARGE
-        if rest := found.next or found.before:
-            pieces[place] = group, KeyRange(found.next or keys.start, found.before or keys.end)
-        else:
-            del pieces[place]
+        _, rest = read_and_unread(keys, found)
+        pieces[place : place + 1] = [] if rest is None else [(group, rest)]
         share.rows += 1 + found.count + size // BYTES_PER_ROW_COST
-        if rest or share.rows > ROWS_PER_TURN:
+        if found.next or share.rows > ROWS_PER_TURN:
             share.rows = 0
             yield Pause(0)  # Let other requests run.
     if query.count_only:

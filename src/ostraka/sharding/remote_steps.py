@@ -1,6 +1,7 @@
 """The format in which steps and their results travel between nodes: see `node.keyspaces.routes`.
 
-Numbers and the order of fields never change. New fields and queries are added at the end.
+Numbers and the order of fields never change. New fields and queries are added at the end. A `Reply` gets no new
+field, because older nodes refuse it.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from ostraka.sharding import commands as c
 ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.Forgotten | None, ...],
     c.ReadRequest: c.ExecutedBefore | c.Forgotten | None,
-    c.ReadAt: c.FoundAt | c.NotMine | Failure,
+    c.ReadAt: c.FoundAt | c.FoundBackwards | c.NotMine | Failure,
     c.ReadKeys: c.FoundKeys,
     c.ReadChanges: c.ChangePage | c.NotMine,
     c.ReadVersions: c.VersionPage,

@@ -8,7 +8,7 @@ from ostraka.database import mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.database.etcd_enums import SortTarget
 from ostraka.model.machine import TableView
-from ostraka.sharding.commands import FoundAt, ReadAt, Timestamp
+from ostraka.sharding.commands import FoundAt, FoundBackwards, KeyRange, ReadAt, Timestamp
 
 
 def scan_page(table: TableView, ask: ReadAt, newest: Timestamp, max_rows: int) -> FoundAt:
@@ -33,5 +33,13 @@ def scan_page(table: TableView, ask: ReadAt, newest: Timestamp, max_rows: int) -
     if query.limit > 0 and not is_in_order:
         mvcc.keep_candidates(query, pairs)
     if unread and ask.backwards:
-        return FoundAt(tuple(pairs), count, (), before=unread + b"\0")
+        return FoundBackwards(tuple(pairs), count, (), unread + b"\0")
     return FoundAt(tuple(pairs), count, (), unread)
+
+
+def read_and_unread(keys: KeyRange, found: FoundAt) -> tuple[KeyRange, KeyRange | None]:
+    """The part of a range that a page covers, and the rest, if any."""
+    if not found.next:
+        return keys, None
+    lower, upper = KeyRange(keys.start, found.next), KeyRange(found.next, keys.end)
+    return (upper, lower) if isinstance(found, FoundBackwards) else (lower, upper)

@@ -107,7 +107,7 @@ from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
 from ostraka.sharding.groups.overlay import Overlay
-from ostraka.sharding.groups.pages import scan_page
+from ostraka.sharding.groups.pages import read_and_unread, scan_page
 from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_older_versions, read_versions
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
@@ -298,7 +298,7 @@ class Shard(GroupMachine):
             found = FoundAt((), count, (), rest)
         else:
             found = scan_page(self._table, ask, self._newest, MAX_ROWS_TO_READ)
-        holders = self._locks.writers(KeyRange(found.before or keys.start, found.next or keys.end))
+        holders = self._locks.writers(read_and_unread(keys, found)[0])
         return msgspec.structs.replace(found, holders=tuple(sorted(holders)))
 
     def _unchanged_since(self, key: bytes, timestamp: Timestamp, keys_only: bool) -> FoundAt | None:

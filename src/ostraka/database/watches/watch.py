@@ -132,6 +132,13 @@ class Sink(Protocol):
         """Tell the client that its watch has ended, because a compaction at this revision removed its next changes."""
 
 
+class BeforeHistory(HistoryPage, frozen=True):
+    """The revisions before a keyspace's first one. Only watchers of the whole history may skip them.
+
+    Other watchers among these revisions come from a deleted keyspace of the same name, and must end as compacted.
+    """
+
+
 class HistoryReader(Protocol):
     """Reads earlier changes from the applied state."""
 
@@ -457,6 +464,9 @@ class Watchers:
         page = self._reader.read_history(first)
         if page is None:
             return None
+        if isinstance(page, BeforeHistory):
+            self._assign_batch(self._take_unsynced(first, first), (), page.upto)
+            return 0
         if first < page.compact_revision:
             self._end_as_compacted(self._take_unsynced(first, first), page.compact_revision)
             return 0

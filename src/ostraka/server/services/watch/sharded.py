@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.database.commands import HistoryPage, KeyValue
-from ostraka.database.watches.watch import ChangeBatch, EventFilter, Watcher
+from ostraka.database.watches.watch import BeforeHistory, ChangeBatch, EventFilter, Watcher
 from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import StorageError
 from ostraka.model.ids import Duration
@@ -177,7 +177,7 @@ class ShardedWatch(Watch):
             self.member.host.fail(failure)
             return None
         if first == 1 and page is not None and page.compact_revision == self._keyspace.first_revision:
-            return HistoryPage([], page.compact_revision - 1, -1)  # It wants the whole history, which begins there.
+            return BeforeHistory([], page.compact_revision - 1, page.compact_revision)
         return page
 
     def previous_value(self, key: bytes, revision: int) -> KeyValue | None:

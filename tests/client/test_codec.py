@@ -142,9 +142,27 @@ def test_a_derived_field_is_computed_before_it_is_stored():
     stored = Codec(Line).encode(line)
     line.count = 2
     assert json.loads(Codec(Line, ["total"]).encode(line, stored)) == {"count": 2, "total": 10}
-    line.total = 9
-    with pytest.raises(ValueError, match="total` would return with other contents"):
-        Codec(Line).encode(line, stored)
+    line.count, line.total = 3, 10  # As after a second change of the same object.
+    assert json.loads(Codec(Line).encode(line, stored)) == {"count": 3, "total": 15}
+
+
+@pytest.mark.parametrize(
+    ("validator", "first", "assigned"),
+    [
+        (str.lower, "a", "B"),
+        (lambda text: text or "none", "b", ""),
+        (lambda number: min(max(number, 10), 20), 15, 30),
+        (lambda number: round(number, -2), 100, 3),
+        (lambda items: sorted(set(items)), [5, 6], [2, 1]),
+        (lambda items: items or [1], [5], []),
+    ],
+)
+def test_an_assigned_value_is_not_taken_for_a_derived_one(validator, first, assigned):
+    row = record("model", part=Annotated[type(first), pydantic.AfterValidator(validator)])(part=first)
+    stored = Codec(type(row)).encode(row)
+    row.part = assigned
+    with pytest.raises(ValueError, match="would return with other contents"):
+        Codec(type(row)).encode(row, stored)
 
 
 def test_a_correction_ends_with_its_value(kind):

@@ -147,6 +147,23 @@ class Trial:
 
         self.check_rows(version, rows, index, is_selected, reverse)
 
+    def retype(self, before):
+        """Give the field `shared` another type and new values. Returns the version that has them."""
+        self.columns["shared"] = column = Column(self.dice)
+        after = self.new_version(self.defaults["added"])
+        for stored in self.model.values():
+            stored["shared"] = column.draw()
+
+        def convert(row):
+            stored = self.model[row.id]
+            items = [after.item(sku=sku, **item) for sku, item in stored["items"].items()]
+            return after.row(id=row.id, any=row.any, items=items, **{name: stored[name] for name in after.names})
+
+        for index in ("shared", ("shared", "generated")):
+            after.rows.drop_index(index)
+        after.rows.rewrite("retype", convert, old_class=before.row)
+        return after
+
     def run(self, *versions):
         page = partial(self.select, is_paged=True)
         for _ in range(20):
@@ -168,3 +185,4 @@ def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace,
     for key in range(ROWS):
         trial.get(trial.old, key)
         trial.get(third, key)
+    trial.run(trial.retype(third))

@@ -386,3 +386,44 @@ def test_a_new_serializer_needs_a_rewrite(client):
         orders.find(token=token)
     orders.rewrite("hex")
     assert ids(orders.find(token=token)) == [1]
+
+
+def test_a_search_notices_rows_that_a_version_without_the_serializer_adds_later(client):
+    as_hex, token = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.hex)], UUID(int=7)
+    orders, _ = version(client, "token", kind="model", id=as_hex, token=as_hex)
+    assert orders.find(token=token) == []
+    older, old = version(client, "token", id=UUID, token=UUID)
+    older.put(old(id=token, token=token))
+    for search in (orders.get, orders.delete, lambda each: orders.find(token=each)):
+        assert not search(UUID(int=8))
+        with pytest.raises(ValueError, match="in another form"):
+            search(token)
+
+
+def test_a_bound_may_be_between_two_values(client):
+    orders, row = version(client, "day", "token", day=date, token=UUID)
+    for month in (3, 4):
+        orders.put(row(id=month, day=date(2026, month, 1), token=UUID(str(month) * 32)))
+    for index, bound in (("day", datetime(2026, 3, 1, 9)), ("day", "2026-04"), ("token", "4")):
+        assert (ids(orders.scan(index=index, end=bound)), ids(orders.scan(index=index, start=bound))) == ([3], [4])
+
+
+@pytest.mark.parametrize("declared", [[], ["total"]])
+def test_derived_fields_follow_each_change_of_one_object(client, declared):
+    @dataclass
+    class Cart:
+        id: int
+        prices: list[int]
+        total: Decimal = Decimal(0)
+        label: str = ""
+        is_empty: bool = True
+
+        def __post_init__(self):
+            self.total, self.label, self.is_empty = Decimal(sum(self.prices)), str(self.prices), not self.prices
+
+    carts, cart = client.collection("orders", Cart, key="id", indexes=declared), Cart(1, [])
+    for price in (3, 4, 5):
+        cart.prices.append(price)
+        carts.put(cart)
+        assert carts.get(1) == Cart(1, cart.prices)
+    assert not declared or ids(carts.find(total=12)) == [1]

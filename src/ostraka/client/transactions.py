@@ -95,7 +95,8 @@ class Attempts:
         self.failed += 1
         if self.failed == MAX_ATTEMPTS:
             raise Conflict(
-                f"{conflict}; all {MAX_ATTEMPTS} attempts had a conflict, so the transaction wrote nothing"
+                f"{conflict}; all {MAX_ATTEMPTS} attempts had a conflict, so the transaction wrote nothing. "
+                "Any writes of the function outside of it remain, also those of its threads"
             ) from conflict
         if self.failed == 1 or (self.last_commit is not None and self.last_commit.reservation):
             return 0.0  # The next attempt waits for its reservation.

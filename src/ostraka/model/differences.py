@@ -25,7 +25,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from ostraka.model.declarations import Types, classes_of, fields_of, item_types
-from ostraka.model.shapes import SCALARS, field_names, set_field
+from ostraka.model.shapes import SCALARS, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged, is_standard
 
 Steps = tuple[str | int, ...]
@@ -71,7 +71,7 @@ class Difference(NamedTuple):
 
 def differences(before: Any, after: Any, types: Types, path: Steps = ()) -> Iterator[Difference]:
     """The smallest parts in which a decoded copy differs from its original."""
-    if type(before) is type(after) and type(before) in SCALARS and before == after:
+    if is_plainly_same(before, after):
         return
     is_comparable = type(before) is type(after) or _may_be_converted(before, after, types)
     if is_comparable and (parts := _paired_parts(before, after, types)) is not None:
@@ -87,15 +87,16 @@ def is_plainly_same(before: Any, after: Any) -> bool:
     if kind is not type(after):
         return False
     if kind in _ATOMS or before is after:
-        return bool(before == after)
+        return before is after or bool(before == after)
     if kind is dict:
         before, after = [*before, *before.values()], [*after, *after.values()]
-    elif names := field_names(kind):  # A record's `==` may ignore fields.
+    elif fields := fields_of(kind):  # A record's `==` may ignore fields.
+        names = (*fields, _EXTRAS)
         before, after = [getattr(before, name, None) for name in names], [getattr(after, name, None) for name in names]
     elif kind not in (list, tuple):
         return kind is datetime and before.tzinfo is after.tzinfo and (before, before.fold) == (after, after.fold)
-    if SCALARS.issuperset(map(type, before)):
-        return bool(before == after)
+    if _ATOMS.issuperset(kinds := [*map(type, before)]):
+        return kinds == [*map(type, after)] and bool(before == after)
     return len(before) == len(after) and all(map(is_plainly_same, before, after))
 
 

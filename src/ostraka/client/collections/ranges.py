@@ -32,14 +32,14 @@ class Ranges:
                 if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))
-        self._ranges: Final = [(one, other) for one, other in (*ranges, (low, high)) if one < other]
+        self.bounds: Final = [(one, other) for one, other in (*ranges, (low, high)) if one < other]
 
     def __contains__(self, key: bytes) -> bool:
-        return any(start <= key < end for start, end in self._ranges)
+        return any(start <= key < end for start, end in self.bounds)
 
     async def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> AsyncIterator[KeyValue]:
         """The pairs in these ranges."""
-        for start, end in reversed(self._ranges) if reverse else self._ranges:
+        for start, end in reversed(self.bounds) if reverse else self.bounds:
             async for pair in t.scan(start, end, after=after, reverse=reverse, page=page):
                 yield pair
 
@@ -51,6 +51,8 @@ def encode_values(
     values = key if isinstance(key, tuple) else (key,)
     if not fewest <= len(values) <= len(fields):
         raise ValueError(f"{key!r:.80} does not fit the fields ({', '.join(field.stored.name for field in fields)})")
+    if bounds_from is not None and len(values) > bounds_from:
+        values = (*values[:-1], fields[len(values) - 1].rounded_up(values[-1]))
     return [
         fields[position].encode(value, is_bound=bounds_from is not None and position >= bounds_from)
         for position, value in enumerate(values)

@@ -9,7 +9,6 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 import msgspec.inspect
 
-from ostraka.client import typed_json
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.typed_json import Codec
@@ -66,7 +65,7 @@ class RowType(Generic[Row]):
             with self._naming("the new row"):
                 if data is not None:
                     return data if stored is None else self._codec.with_unknown_fields(data, stored, reader)
-                merged = self._codec.encode(row, stored, reader)
+                merged = self._codec.encode(row, stored or b"{}", reader)  # A new row has derived fields, too.
                 if self._key_of(msgspec.json.decode(merged)) != key:
                     raise ValueError("a validator changes its key: delete the row, and insert a new one")
                 return merged
@@ -82,9 +81,9 @@ class RowType(Generic[Row]):
     def decode_current(self, data: bytes) -> Row | None:
         """The row, if the JSON is just what this class would write. Otherwise it needs `decode`."""
         with suppress(ValueError):
-            row: Row = self._codec.decode(data)
+            row: Row | None = self._codec.decode_current(data)
             omits_defaults = isinstance(row, msgspec.Struct) and row.__struct_config__.omit_defaults
-            if typed_json.encode(row) == data and not omits_defaults:
+            if not omits_defaults:
                 return row
         return None
 

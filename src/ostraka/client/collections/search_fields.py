@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import copy
+import re
 from contextlib import suppress
-from datetime import date, datetime, time
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from types import NoneType
 from typing import Any, Final, get_args
@@ -34,6 +36,7 @@ class SearchField:
         classes = [_PYDANTIC_CLASSES.get(each.__name__, each) for each in classes_of(declared.types)]
         self._row_class: Final = row_class
         self._name: Final = name
+        self._uses_serializer = is_model(row_class)
         self._classes: Final[list[Any]] = [each for each in classes if each is not NoneType]
         if all(each in (tuple, list, set, frozenset, dict) for each in classes):
             raise ValueError(f'{name} has several values: give each its own field, and name them as ("a", "b")')
@@ -55,6 +58,23 @@ class SearchField:
             raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
         return encode_key([self.stored], [serialized])
 
+    def without_serializer(self) -> SearchField:
+        """This field as a version of the class without a serializer stores it."""
+        plain = copy.copy(self)
+        plain._uses_serializer = False
+        return plain
+
+    def rounded_up(self, bound: Any) -> Any:
+        """The field's next value after a bound that is between two of them, such as noon or "2026-03" for a date."""
+        if self._classes == [date]:
+            if isinstance(bound, datetime) and bound.time() != time() and bound.date() < date.max:
+                return bound.date() + timedelta(days=1)
+            if isinstance(bound, str) and re.fullmatch(r"\d{4}(-\d\d)?", bound):
+                return f"{bound}-01-01"[:10]
+        if self._classes == [UUID] and isinstance(bound, str):
+            return bound.replace("-", "").ljust(32, "0") if re.fullmatch("[0-9a-f-]*", bound) else bound
+        return bound
+
     def _typed(self, value: Any) -> Any:
         """A search value with the declared type. Validators and constraints don't apply: `start=0` is always valid."""
         if type(value) in self._classes or Any in self._classes:
@@ -73,7 +93,7 @@ class SearchField:
 
     def _serialized(self, value: Any) -> Any:
         """The JSON value that a row with this value has."""
-        if not is_model(self._row_class):
+        if not self._uses_serializer:
             return _plain(value)
         others = dict.fromkeys(self._row_class.model_fields)  # Otherwise their default factories would run.
         row = self._row_class.model_construct(**others)

@@ -14,6 +14,7 @@ import msgspec
 
 from ostraka.client.typed_json import plain
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
+from ostraka.client.typed_json.derived import derived_parts
 from ostraka.client.typed_json.nodes import Node, node_of
 from ostraka.client.typed_json.unknown_fields import UnknownField, unknown_fields
 from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, types_of
@@ -59,18 +60,19 @@ class Codec:
         return self._corrected(restored, node_of(restored).json)
 
     def _derived(self, value: Any, data: bytes, stored: bytes) -> set[Steps]:
-        """The parts that the program has left as they are stored, and that the class computes anew, such as a total."""
-        try:
+        """The parts that the class computes anew: derived ones, and those that the program has left as stored."""
+        found = differences(value, self._decode(data, ()), self._types)
+        changed = [each for each in found if not is_same_data(each.before, each.after)]
+        untouched: set[Steps] = set()
+        with suppress(ValueError):
             old = node_of(self.decode(stored))
-        except ValueError:
-            return set()
-        return {
-            each.path
-            for each in differences(value, self._decode(data, ()), self._types)
-            if not is_same_data(each.before, each.after)
-            and (part := old.at(each.path)) is not None
-            and not any(differences(each.before, part.value, each.types))
-        }
+            untouched = {
+                each.path
+                for each in changed
+                if (part := old.at(each.path)) is not None and not any(differences(each.before, part.value, each.types))
+            }
+        others = [each for each in changed if each.path not in untouched]
+        return untouched.union(derived_parts(value, others, self._validated))
 
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
@@ -91,15 +93,16 @@ class Codec:
             return data
         if isinstance(json, dict) and _is_flat_within(old_json, json):
             return data
-        new = Node(self.decode(data), json)
-        try:
+        old = None
+        with suppress(ValueError):
             old = Node((reader or self).decode(stored), old_json)
-        except ValueError:  # A value that does not fit can be replaced.
+        if old is not None and plain.encode(old.value) == stored:
+            return data
+        new = Node(self.decode(data), json)
+        if old is None:  # A value that does not fit can be replaced.
             if not (new.fields and isinstance(old_json, dict)):
                 return data
             old = Node(new.value, _only_records(old_json, new))
-        if plain.encode(old.value) == stored:
-            return data
         unknown = list(unknown_fields(old, new, is_converted=reader is not None))
         if not unknown:
             return data
@@ -132,6 +135,11 @@ class Codec:
     def decode(self, data: bytes) -> Any:
         """The value in this JSON. Raises ValueError if it does not fit the annotation."""
         return self._decode(data, self._verbatim)
+
+    def decode_current(self, data: bytes) -> Any:
+        """The value, if its class would write just this JSON; otherwise None. Raises ValueError."""
+        value = self._validated(data)
+        return value if plain.encode(value) == data else None
 
     def _decode(self, data: bytes, verbatim: Collection[str]) -> Any:
         value = self._validated(data)

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.client.typed_json import plain
-from ostraka.model.declarations import DeclaredField, fields_of
+from ostraka.model.declarations import DeclaredField, fields_of, is_model
 from ostraka.model.differences import SEQUENCES, SETS, Steps
 
 
@@ -80,6 +80,8 @@ class Node:
 def node_of(value: Any) -> Node:
     """A value with its own JSON. That has all fields despite `omit_defaults`, because a default may change."""
     root = Node(value, msgspec.json.decode(plain.encode(value)))
+    if is_model(type(value)):  # Pydantic writes all its parts.
+        return root
     for _, record in root.records():
         if isinstance(record.value, msgspec.Struct):
             for name, field in record.fields.items():

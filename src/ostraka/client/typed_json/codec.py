@@ -15,7 +15,7 @@ import msgspec
 from ostraka.client.typed_json import plain
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
 from ostraka.client.typed_json.derived import derived_parts
-from ostraka.client.typed_json.nodes import Node, node_of
+from ostraka.client.typed_json.nodes import Node, may_omit_defaults, node_of
 from ostraka.client.typed_json.unknown_fields import UnknownField, unknown_fields
 from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, types_of
 from ostraka.model.differences import Steps, differences, is_same_data, with_part
@@ -192,6 +192,8 @@ class Codec:
         `also`: the stored names of further fields to add.
         """
         stored = Node(self.decode(data), msgspec.json.decode(data))
+        if plain.encode(stored.value) == data and not may_omit_defaults(stored.value):
+            return data
         missing = [
             (record, field, (*path, name))
             for path, record in stored.records()

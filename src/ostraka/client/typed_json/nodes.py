@@ -9,8 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.client.typed_json import plain
-from ostraka.model.declarations import DeclaredField, fields_of, is_model
+from ostraka.model.declarations import DeclaredField, fields_of
 from ostraka.model.differences import SEQUENCES, SETS, Steps
+from ostraka.model.shapes import Shape, TooDeep
 
 
 class Node:
@@ -80,7 +81,7 @@ class Node:
 def node_of(value: Any) -> Node:
     """A value with its own JSON. That has all fields despite `omit_defaults`, because a default may change."""
     root = Node(value, msgspec.json.decode(plain.encode(value)))
-    if is_model(type(value)):  # Pydantic writes all its parts.
+    if not may_omit_defaults(value):
         return root
     for _, record in root.records():
         if isinstance(record.value, msgspec.Struct):
@@ -88,6 +89,15 @@ def node_of(value: Any) -> Node:
                 if field.stored_name not in record.json and (part := getattr(record.value, name)) is not msgspec.UNSET:
                     record.json[field.stored_name] = msgspec.json.decode(plain.encode(part))
     return root
+
+
+def may_omit_defaults(value: Any) -> bool:
+    """False if a value has no Struct with `omit_defaults`. This is much faster than a visit of its nodes."""
+    try:
+        kinds = {kind for level in Shape(value).types for kind in level}
+    except (TooDeep, AttributeError):  # A field with `init=False` may have no value.
+        return True
+    return any(issubclass(kind, msgspec.Struct) and kind.__struct_config__.omit_defaults for kind in kinds)
 
 
 def _positions(items: list[Any], json: list[Any]) -> list[int]:

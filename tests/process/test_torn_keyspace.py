@@ -55,7 +55,7 @@ def test_a_torn_keyspace_is_refused_and_recovered_with_whole_transactions(tmp_pa
                     with pytest.raises(Refused, match=r"is torn.*recover --save-keyspaces"):
                         client.get(key)
         until(lambda: run(member, "doctor") and "is torn" in capsys.readouterr().out, "the doctor names it", cluster)
-        assert run(member, "keyspace", "delete", "orders", "--yes") != 0
+        assert run(member, "keyspace", "delete", "orders", "--yes") != 0 and "is torn" in capsys.readouterr().err
         cluster.stop()
         torn = [shutil.copytree(each.data, tmp_path / "torn" / each.name) for each in cluster.all_nodes]
 

@@ -177,8 +177,7 @@ class Keyspaces:
 
         if force:
             clock.call_at(clock.now() + self._timeout // 2, partial(self._host.attempt, partial(closed, None, None)))
-        run = keyspace.run_even_if_torn if force else keyspace.run
-        run(close(known.ledger), closed)
+        keyspace.run_even_if_torn(close(known.ledger), closed)
 
     def end_old_permissions(self, done: Callable[[], None]) -> None:
         """Call `done` once no keyspace accepts permissions that are older than this node's users and roles.

@@ -172,6 +172,8 @@ class Keyspaces:
         if isinstance(keyspace, tuple):
             return keyspace
         assert member.keyspaces is not None, "it has this keyspace"
+        if keyspace.checks.tears and not ask.force:
+            return refusal(str(keyspace.checks.refusal()), Status.FAILED_PRECONDITION)
         overview = overview_of(member)
         ledger = overview.placements.groups.get(keyspace.keyspace.ledger)
         if ledger is not None and not overview.may_have_quorum(ledger) and not ask.force:

@@ -59,7 +59,10 @@ class Operator:
         self._dice: Final = world.dice("operator")
         self._client: Final = MarkingClient(world, world.dice("workload"))
         self._last_copies: Final = LastCopies(world)
-        self._replicas: Final = self._any((1, 3))
+        self._replicas: Final = self._any((1, 1, 3))
+        # A lost change of the catalog suspends all keyspaces, which would hide other faults. So some runs have none.
+        of_catalog = [self._move_group, self._move_group, self._create_another]
+        self._changes: Final = self._any(([self._change_range], of_catalog, [*of_catalog, self._change_range]))
         self._backup: Values = {}
         self._further_keyspaces = 0
         world.judge.has_one_history = False
@@ -136,7 +139,7 @@ class Operator:
         world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
         self._finish_deletions()
         self.copies.append({node: snapshot_of(member) for node, member in world.members.items()})
-        self._any((self._move_group, self._move_group, self._create_another, self._change_range))()
+        self._any(self._changes)()
         world.run_for(roll(self._dice, ELECTION_TIME))
 
     def insist(self, command: Command) -> None:
@@ -161,7 +164,7 @@ class Operator:
     def _move_group(self) -> None:
         member = self._world.members[self._any(self._world.nodes)]
         if member.group is not None and member.keyspaces is not None and member.keyspaces.placer.placements.groups:
-            placed = self._any(list(member.keyspaces.placer.placements.groups.values()))
+            placed = self._any(list(member.keyspaces.placer.placements.groups.values())[:2])  # Those with keys.
             move = BeginPlacement(placed.group, placed.version, self._any_replicas(member.group), "the operator")
             self._client.call(member.node, DEFAULT, move)
             self._world.run_for(ELECTION_TIME)
@@ -182,10 +185,10 @@ class Operator:
     # Machines and disks.
 
     def some_nodes(self, dice: Dice) -> list[NodeId]:
-        """The members, all nodes, or any of them."""
+        """The members, all members but one, all nodes, or any of them."""
         world = self._world
         drawn = [node for node in world.all_nodes if dice.getrandbits(1)]
-        return (world.nodes, world.all_nodes, drawn, drawn)[roll(dice, 4)] or world.nodes
+        return (world.nodes, world.nodes[1:], world.all_nodes, drawn, drawn)[roll(dice, 5)] or world.nodes
 
     def stop(self, nodes: Sequence[NodeId]) -> None:
         self._finish_deletions()
@@ -224,7 +227,7 @@ class Operator:
         """Stop these nodes while their disks are changed. Some others may be stopped, too, and stay so."""
         self._last_copies.check()
         self._client.judges.clear()
-        self.stop([*nodes, *(self.some_nodes(dice) if roll(dice, 4) else ())])
+        self.stop([*nodes, *([], self.some_nodes(dice), self._world.all_nodes)[roll(dice, 3)]])
         self._world.run_for(ELECTION_TIME)
         yield
         self._last_copies.take_stock()

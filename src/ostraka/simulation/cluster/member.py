@@ -33,6 +33,7 @@ from ostraka.simulation.cluster.computer import Computer, Crashed
 from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.cluster.disk import SimulatedDisk
 from ostraka.simulation.cluster.keys import FakeSigner, with_keys
+from ostraka.simulation.cluster.network import Endpoint
 from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VERSION_COMMAND, NEXT_VERSION_ROW
 from ostraka.simulation.tools.trace import Started
 from ostraka.storage.birth_record import Birth
@@ -214,18 +215,21 @@ class SimulatedMember:
             host.log.own.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
         if host.log.wal.torn:
             computer.count("a torn tail cut")
-        if group.byzantine:
-            endpoint.refusals = SignedRefusals(group)
-        if self.node > 0 or not group.byzantine:  # A traitor's twin hides that it is a clone.
-            endpoint.gate = PeerGate(host, group, birth.name, self.node)  # No link outlives its process here.
-        endpoint.was_removed = partial(was_removed, host, group)
-        endpoint.disk_conflict = partial(disk_conflict, host, group)
+        self._prepare_handshakes(endpoint, host, group, birth.name)
         if self.is_member:
             self._start_member(host, group, birth)
         else:
             self._start_data_node(host, group)
         if self.group is not None and self.node in self._world.serving_nodes:
             self._world.workload.serve(self.node, host, group)
+
+    def _prepare_handshakes(self, endpoint: Endpoint, host: Host, group: Group, name: str) -> None:
+        if group.byzantine:
+            endpoint.refusals = SignedRefusals(group)
+        if self.node > 0 or not group.byzantine:  # A traitor's twin hides that it is a clone.
+            endpoint.gate = PeerGate(host, group, name, self.node)  # No link outlives its process here.
+        endpoint.was_removed = partial(was_removed, host, group)
+        endpoint.disk_conflict = partial(disk_conflict, host, group)
 
     def _start_data_node(self, host: Host, group: Group) -> None:
         self.host, self.group = host, group

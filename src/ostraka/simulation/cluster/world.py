@@ -133,9 +133,7 @@ class World:
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
         self._sequence = 0
         dice = self.dice("plan")
-        if workload == "operator":
-            nodes = nodes or OPERATED_CLUSTER_SIZES[roll(dice, len(OPERATED_CLUSTER_SIZES))]
-        nodes = _cluster_size(dice, consensus, nodes, min_nodes(faults or (), consensus))
+        nodes = _cluster_size(dice, consensus, self.scenario, min_nodes(faults or (), consensus))
         settings = settings or draw_settings(dice, self.dice, nodes if consensus.name == "multipaxos" else 0)
         config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, self.dice("pieces")))
         self._world_dice: Final = self.dice("world")
@@ -155,8 +153,7 @@ class World:
         staged = self.workload if isinstance(self.workload, StagedWorkload) else None
         self._staged: Final = staged if staged is not None and staged.min_fault_duration else None
         self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
-        self.faults: Final = create_faults(self.dice, self._draw_faults(nodes) if faults is None else faults)
-        require_fitting_faults(self.workload, self.faults)
+        self.faults: Final = self._create_faults(self._draw_faults(nodes) if faults is None else faults)
         self.damage_limits: Final = self._damage_limits(nodes, settings)
 
     def _add_first_nodes(self) -> None:
@@ -167,6 +164,11 @@ class World:
             self.members[node] = SimulatedMember(self, node, self._config, Birth("", tuple(urls), urls, f"n{node}"))
         for _ in range(self.scenario.data_nodes):
             self._new_data_node()
+
+    def _create_faults(self, plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:
+        created = create_faults(self.dice, plans)
+        require_fitting_faults(self.workload, created)
+        return created
 
     def _damage_limits(self, nodes: int, settings: Settings) -> DamageLimits:
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
@@ -558,8 +560,11 @@ class World:
         return "\n".join(lines)
 
 
-def _cluster_size(dice: Dice, consensus: Consensus, wanted: int, fewest: int) -> int:
+def _cluster_size(dice: Dice, consensus: Consensus, scenario: Scenario, fewest: int) -> int:
     """The wanted number of nodes. If that is 0, a drawn number that is at least `fewest`."""
+    wanted = scenario.nodes
+    if scenario.workload == "operator":
+        wanted = wanted or OPERATED_CLUSTER_SIZES[roll(dice, len(OPERATED_CLUSTER_SIZES))]
     drawn = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(dice, 8)]
     if wanted == 1 and fewest > 1:
         raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")

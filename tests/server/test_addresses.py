@@ -12,7 +12,7 @@ from ostraka.database import commands as c
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
 
-from .machines import Machines, keyspace_on, new_url, until
+from .machines import Machines, keyspace_on, kill, new_url, start, until
 from .test_listener import in_loop
 
 
@@ -58,6 +58,21 @@ async def test_a_copy_at_another_address_calls_nobody_and_an_outdated_one_undoes
         node.flags.append("--zone=other")
         assert "start it there" in await node.refusal()
         assert member.server.group.query(c.FindNode(node.id)).peer_urls == (copy.peer,)
+
+
+@in_loop
+async def test_two_data_nodes_swap_their_addresses(tmp_path):
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        one, other = [await machines.join(name, member) for name in ("one", "other")]
+        await kill(one, other)
+        one.peer, other.peer = other.peer, one.peer
+        with pytest.raises(AssertionError, match="first give one of the nodes an unused URL"):
+            await member.command("node", "update", "one", f"--peer-urls={one.peer}")
+        for name, url in (("one", new_url()), ("other", other.peer), ("one", one.peer)):
+            await member.command("node", "update", name, f"--peer-urls={url}")
+        await start(one, other)
+        assert await one.has() and await other.has()
 
 
 @in_loop

@@ -102,10 +102,9 @@ def test_a_table_is_replaced_if_the_end_of_its_older_history_is_damaged(tmp_path
         loop=SimpleNamespace(call_soon_threadsafe=None),
         _open_files=1000,
         _metrics=SimpleNamespace(observe_sync=None),
-        _can_refill=lambda: True,
     )
     log: Any = None  # Is not read, since the other members can fill the table.
-    replaced = Server._open_table(server, disk=log, birth=log)
+    replaced = Server._open_table(server, disk=log, birth=log, can_refill=True)
     assert (tmp_path / "table.damaged").is_dir() and not list(replaced.table(P).scan(b"", None))
     replaced.close()
 

@@ -67,6 +67,11 @@ FOLLOWS_ITS_SERVER: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: a further process gets its address from its server: update the first process; nothing was done",
 )
+URL_OF_ANOTHER_NODE: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: another node has this peer URL: if it has moved, too, update it first; to swap two addresses, first "
+    "give one of the nodes an unused URL; nothing was done",
+)
 UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
 
 HANDOVER_TIMEOUT: Final[Duration] = 4 * SECOND
@@ -230,10 +235,7 @@ class MemberAdd(MemberChange):
             return MEMBER_EXISTS
         if not view.byzantine and any(node not in view.addresses for node in view.configuration.everyone()):
             return UNHEALTHY  # A new cluster has not recorded all addresses yet.
-        if _is_of_data_node(self.host, self.peer_urls) or any(
-            place.status is MembershipStatus.MEMBER and set(place.peer_urls) & set(self.peer_urls)
-            for place in view.addresses.values()
-        ):
+        if _is_taken(self.host, view, self.peer_urls):
             return PEER_URLS_EXIST
         if self.is_strict and not self._attempted:
             if not self.learner and not may_add_voter(view.voters, view.started):
@@ -352,6 +354,8 @@ class DataNodeUpdate(MemberUpdate):
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node in self.host.links.directory.removed:
             return MEMBER_NOT_FOUND
+        if _is_taken(self.host, view, tuple(sorted({*self.peer_urls} - {*self._recorded().peer_urls}))):
+            return URL_OF_ANOTHER_NODE
         return None if self._recorded().machine == self.node else FOLLOWS_ITS_SERVER
 
     def is_done(self, view: MembershipView) -> bool:
@@ -359,6 +363,12 @@ class DataNodeUpdate(MemberUpdate):
 
     def preparation(self) -> Command:
         return UpdateNode(replace(self._recorded(), peer_urls=self.peer_urls))
+
+
+def _is_taken(host: Host, view: MembershipView, peer_urls: tuple[str, ...]) -> bool:
+    """True if a member or a data node has one of these peer URLs."""
+    members = [place for place in view.addresses.values() if place.status is MembershipStatus.MEMBER]
+    return _is_of_data_node(host, peer_urls) or any(url in each.peer_urls for each in members for url in peer_urls)
 
 
 def _is_of_data_node(host: Host, peer_urls: tuple[str, ...]) -> bool:

@@ -15,7 +15,9 @@ import google_crc32c
 import msgspec
 import pytest
 
+from ostraka.api import etcd
 from ostraka.cli.__main__ import main
+from ostraka.client import Client
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.harness.cluster import Cluster, MemberProcess, free_ports
@@ -27,6 +29,7 @@ from ostraka.storage.table.rocks_store import _FORMAT_KEY, RocksStore
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
 from tests.process.recorder import fetch, leader_of, put, until
+from tests.timeouts import WHILE_STARTING
 
 REFUSED = "is registered for it"
 SEGMENT = "wal-0000000000000001"
@@ -224,7 +227,8 @@ def test_a_damaged_table_never_serves_wrong_data(start: Start) -> None:
     for key, value in values.items():
         put(cluster.endpoints, key, value)
     table = node.data / "table"
-    until(lambda: "\nostraka_flushes_total 0" not in node.fetch("/metrics")[1], "the table is flushed", cluster)
+    with Client(node.endpoint, timeout=WHILE_STARTING) as client:  # It writes all values into the table's files.
+        client.call("/etcdserverpb.Maintenance/Defragment", etcd.DefragmentRequest())
     node.kill()
     largest = max(table.glob("*.sst"), key=lambda path: path.stat().st_size)
     flip(largest, *range(500_000, largest.stat().st_size, 500_000))

@@ -68,7 +68,7 @@ class ScriptedHost:
         self.stopped = False
         self.told_removed = False
         self.probation: object = None
-        self.suspension = ""
+        self.suspension, self.suspends_all = "", False
         self.problems = {}
 
     def now(self) -> int:

@@ -413,7 +413,15 @@ def test_a_stream_that_requires_a_leader_ends_without_one(world):
     assert (stream.outcome.status, stream.outcome.message) == (Status.UNAVAILABLE, "etcdserver: no leader")
     late = Stream(world, hasleader="true")
     assert late.outcome is not None and late.outcome.message == "etcdserver: no leader"
-    assert world.watch.watchers.count == 0 and not world.member._streams
+    assert world.watch.watchers.count == 0 and len(world.member._streams) == 1
+
+
+def test_a_stream_ends_when_its_member_meets_another_history(world):
+    stream, host = Stream(world), world.member.host
+    stream.create(b"k")
+    host.suspension, host.suspends_all = "another history", True
+    world.member.expire_calls(0)
+    assert stream.take() == [] and "another history" in stream.outcome.message and not world.member._streams
 
 
 def test_a_learner_refuses_watches(world):

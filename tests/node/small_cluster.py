@@ -114,6 +114,9 @@ class Network:
             other.redial_later()
         return not objection
 
+    def call_itself(self, url, done):
+        done(True)
+
     def redial_later(self):
         def redial():
             self.will_redial = False

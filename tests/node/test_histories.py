@@ -242,10 +242,12 @@ def test_a_second_process_is_a_clone_only_if_the_first_one_answers(monkeypatch):
     monkeypatch.setattr(clones, "REPORT_TIME", 2 * SECOND)
     site = Site()
     gate, first = site.networks[1].gate, site.networks[4].gate.greeting()
-    assert not gate.objection(4, 104, replace(first, life=1, age=first.age + SECOND)), "the older one wins"
     assert gate.objection(4, 104, replace(first, life=2, age=0)) is Objection.PROBING
     site.wait(1)
-    assert gate.objection(4, 104, replace(first, life=2, age=SECOND)) is Objection.CLONE
+    older = replace(first, life=2, age=first.age + 9 * SECOND, is_at_url=True)
+    assert not gate.objection(4, 104, older)
+    for loser in (replace(older, is_at_url=False), replace(older, age=SECOND)):
+        assert gate.objection(4, 104, loser) is Objection.CLONE
     assert "a clone of n4" in site.problems(1)
     site.nodes[4].host.stop()  # As after a power cut, its connections stay open.
     assert gate.objection(4, 104, replace(first, life=3, age=0)) is Objection.PROBING

@@ -67,6 +67,7 @@ class ScriptedHost:
         self.groups: dict[int, object] = {}
         self.stopped = False
         self.told_removed = False
+        self.is_passive = False
         self.probation: object = None
         self.suspension, self.suspends_all = "", False
         self.problems = {}

@@ -190,3 +190,9 @@ async def test_a_clone_stops_and_is_reported(tmp_path):
         clone.directory, clone.peer = tmp_path / "clone", original.peer
         assert "is a clone" in await clone.refusal()
         assert "a clone of d was refused" in await doctor(member) and await original.has()
+        await original.kill()
+        await clone.start()
+        await until(lambda: clone.server.group.leader)
+        await original.start()
+        assert "is a clone" in await clone.ended() and await original.has(), "the peer URL counts before the age"
+        assert await (await machines.join("d2", member)).has()

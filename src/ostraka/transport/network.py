@@ -67,6 +67,9 @@ class Network(Protocol):
         because they may have entries that this member lacks.
         """
 
+    def call_itself(self, url: str, done: Callable[[bool], None]) -> None:
+        """Call this peer URL. `done` gets True if the call has reached this very process."""
+
     def disconnect(self, peer: NodeId) -> None:
         """End the connections to this peer. New ones need a new handshake."""
 

@@ -155,6 +155,18 @@ class TcpNetwork:
         else:
             self.traffic[to].send_failures += 1
 
+    def call_itself(self, url: str, done: Callable[[bool], None]) -> None:
+        async def call() -> None:
+            try:
+                connection = await self._open_connection(self.hello.member, Channel.CONSENSUS, url)
+                await connection.wait_for_handshake()
+            except (OSError, ValueError):
+                done(False)
+            else:
+                done(self.gate is not None and connection.peer_life == self.gate.greeting().life)
+
+        self._connecting[self.hello.member, Channel.CONSENSUS] = self.loop.create_task(call())
+
     def disconnect(self, peer: NodeId) -> None:
         for link in [*self._links.values()]:
             if link.peer == peer:
@@ -394,6 +406,7 @@ class _Connection(asyncio.Protocol):
         self._established_at = 0.0  # By the loop's clock.
         self._handshake_ended: Final = asyncio.Event()
         self.has_tls = False
+        self.peer_life: int | None = None  # See `Greeting`.
         self.peer_redials = False  # See `Hello.redials`.
         self.is_closed_here = False  # True if this member has closed the connection.
         self.closed: Final[asyncio.Future[None]] = network.loop.create_future()
@@ -606,6 +619,7 @@ class _Connection(asyncio.Protocol):
         network = self.network
         if greeting is None or self._find_wrong_host_of(hello.member):
             return Objection.NONE
+        self.peer_life = greeting.life
         if hello.cluster != network.hello.cluster:  # If it was called, it has taken the place of that node.
             gate.refused(self.peer or hello.member, greeting, Objection.OTHER_CLUSTER)
         elif isinstance(hello, wire.PeerHello) and hello.refusal:

@@ -55,6 +55,7 @@ class Greeting(msgspec.Struct, frozen=True, array_like=True):
     leads: bool  # True if it leads the default group.
     life: int  # Identifies the process.
     age: Duration  # The time since the start of the process.
+    is_at_url: bool | None = None  # True if its node's peer URL leads to this process. None: it has not tried that yet.
 
 
 class Objection(IntEnum):
@@ -72,7 +73,7 @@ OBJECTIONS: Final = {
     Objection.FOREIGN: "the two nodes come from different foundings, restores or recoveries: see docs/histories.md",
     Objection.FORKED: "the histories of the two nodes have forked: see docs/histories.md",
     Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
-    Objection.CLONE: "an older process runs with a copy of the same data directory",
+    Objection.CLONE: "another process runs with a copy of the same data directory",
 }
 
 
@@ -284,6 +285,7 @@ class Probe(Frame, frozen=True, gc=False, tag=32):
     life: int
     caller: int  # The life of the other process.
     is_answer: bool = False
+    is_at_url: bool | None = None  # In the answer: see `Greeting`.
 
 
 AnyFrame = (
@@ -381,5 +383,5 @@ def find_mismatch(hello: Hello, mine: Hello) -> str:
         alike = "give all members the same --consensus and --phase2-quorum"
         return f"consensus {hello.consensus} there, {mine.consensus} here: {alike}"
     if hello.member == mine.member and hello.channel != NEWCOMER:
-        return f"member {hello.member:x} called itself: two members have the same peer URL"
+        return f"member {hello.member:x} called itself: two members have the same peer URL, or it seeks a clone"
     return ""

@@ -1,8 +1,8 @@
 """Detection of clones: two processes run with copies of one data directory, and could vote twice.
 
 A new process that calls while its node still has a link may simply have been restarted. So it has to wait while the
-linked process is probed. An answer proves that both run. Then the younger one stops: all peers agree on which that is,
-and it lacks the writes since the copy was made.
+linked process is probed. An answer proves that both run. Each then calls its own peer URL, and the one that reaches
+itself stays. If both or neither do, the older one stays. So all peers choose the same process.
 
 Evidence: tests/node/test_histories.py, tests/server/test_histories.py.
 """
@@ -24,14 +24,18 @@ PROBE_TIMEOUT: Final[Duration] = 2 * SECOND
 REPORT_TIME: Final[Duration] = 300 * SECOND
 """The time for which a clone is reported after its last call. A supervisor may start it again."""
 
-_ADVICE: Final = "keep the original running, and add the copy as a new node, with its own name, URLs and directory"
+_ADVICE: Final = (
+    "run only the process with the latest data, at the node's peer URL; keep the other directory, which may have "
+    "writes of its own, and add its machine as a new node, with another name, URLs and directory"
+)
 
 
 class _Linked(msgspec.Struct):
     life: int
     started_at: Instant  # By this node's clock.
     probed_at: dict[int, Instant] = {}  # The unanswered probes, by the life of the process that waits.
-    clone: int = 0  # The last process during whose life this one has answered.
+    rival: int = 0  # The last process during whose life this one has answered.
+    is_at_url: bool | None = None
 
 
 class Clones:
@@ -39,6 +43,8 @@ class Clones:
 
     def __init__(self, host: Host, life: int, byzantine: bool) -> None:
         self.life: Final = life
+        self.is_at_url: bool | None = None  # See `Greeting`.
+        self._has_called_itself = False
         self._host: Final = host
         self._byzantine: Final = byzantine
         self._started_at: Final = host.clock.now()
@@ -57,9 +63,9 @@ class Clones:
         host, linked, now = self._host, self._linked.get(peer), self._host.clock.now()
         if linked is None or peer not in host.connected or linked.life == greeting.life:
             return Objection.NONE
-        if now - greeting.age < linked.started_at:
-            return Objection.NONE  # The clone was here first. It loses its link, and is probed when it calls again.
-        if linked.clone == greeting.life:
+        if linked.rival == greeting.life and None not in (linked.is_at_url, greeting.is_at_url):
+            if (not greeting.is_at_url, now - greeting.age) < (not linked.is_at_url, linked.started_at):
+                return Objection.NONE  # The clone was here first. It loses its link, and is told when it calls again.
             self._report(peer, greeting.name)
             return Objection.CLONE
         if now >= linked.probed_at.setdefault(greeting.life, now) + PROBE_TIMEOUT:
@@ -67,20 +73,36 @@ class Clones:
         host.network.send(peer, encode(Probe(DEFAULT_GROUP, linked.life, greeting.life)))
         return Objection.PROBING
 
+    def call_itself(self) -> None:
+        """Find out if this process is the one at its node's peer URL."""
+
+        def answered(is_at_url: bool) -> None:
+            self.is_at_url = is_at_url
+
+        url = self._host.links.directory.address_of(self._host.identity.member)
+        if not url:
+            answered(False)
+        elif not self._has_called_itself:
+            self._has_called_itself = True
+            self._host.network.call_itself(url, answered)
+
     def give_way(self, witness: str) -> None:
-        """Stop, since a peer has a link to an older process of this node. Don't if that peer may lie."""
+        """Stop, since a peer has chosen another process of this node. Don't if that peer may lie."""
         if not self._byzantine:
+            reason = "is older" if self.is_at_url else "stays, since the peer URL does not lead to this one"
             self._host.links.disowned(
-                f"this process is a clone: {witness} is connected to an older one with a copy of the same data "
-                f"directory; {_ADVICE}"
+                f"this process is a clone: {witness} is connected to another one with a copy of the same data "
+                f"directory, which {reason}; {_ADVICE}"
             )
 
     def _received(self, peer: NodeId, probe: Probe) -> None:
         linked = self._linked.get(peer)
         if not probe.is_answer and probe.life == self.life:
-            self._host.network.send(peer, encode(msgspec.structs.replace(probe, is_answer=True)))
+            self.call_itself()
+            answer = msgspec.structs.replace(probe, is_answer=True, is_at_url=self.is_at_url)
+            self._host.network.send(peer, encode(answer))
         elif probe.is_answer and linked is not None and linked.life == probe.life:
-            linked.clone = probe.caller
+            linked.rival, linked.is_at_url = probe.caller, probe.is_at_url
             linked.probed_at.clear()
 
     def _report(self, peer: NodeId, name: str) -> None:

@@ -47,7 +47,9 @@ class PeerGate:
 
     def greeting(self) -> Greeting:
         clones, leads = self._clones, self._catalog.role == "leader"
-        return Greeting(self._name, self._lineage, self._is_registered, leads, clones.life, clones.age())
+        return Greeting(
+            self._name, self._lineage, self._is_registered, leads, clones.life, clones.age(), clones.is_at_url
+        )
 
     def objection(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
         if self._host.stopped:
@@ -59,7 +61,9 @@ class PeerGate:
             return Objection.NONE
 
     def refused(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
-        if objection is Objection.CLONE:
+        if objection is Objection.PROBING:
+            self._clones.call_itself()
+        elif objection is Objection.CLONE:
             self._clones.give_way(greeting.name)
         elif objection in (Objection.FORKED, Objection.FOREIGN, Objection.OTHER_CLUSTER):
             self._strangers.add(peer, greeting, objection)

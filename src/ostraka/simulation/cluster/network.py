@@ -351,6 +351,9 @@ class Endpoint:
         self._configured = configured
         self._network.update_links(self, former - on_demand - moved)
 
+    def call_itself(self, url: str, done: Callable[[bool], None]) -> None:
+        self._process.post(partial(done, url == self.url))
+
     def disconnect(self, peer: NodeId) -> None:
         self._computer.effect("disconnect")
         for other in [each for each in self.handshakes if each.id == peer]:

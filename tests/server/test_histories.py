@@ -135,11 +135,14 @@ async def test_all_data_is_saved_after_the_member_has_lost_its_latest_directory(
 
 @in_loop
 async def test_members_that_are_restored_one_by_one_refuse_a_member_of_an_earlier_restore(tmp_path):
-    async def restore(*members):
+    async def write(*members):
         for each in members:
             shutil.rmtree(each.directory, ignore_errors=True)
             own = f"--name={each.name}", f"--data-dir={each.directory}", f"--initial-advertise-peer-urls={each.peer}"
             await ostraka("snapshot", "restore", tmp_path / "backup.db", *own, *each.flags)
+
+    async def restore(*members):
+        await write(*members)
         await start(*members)
         [identity] = {lineage.present(each.server.group.table).identity for each in members}
         return identity
@@ -158,6 +161,15 @@ async def test_members_that_are_restored_one_by_one_refuse_a_member_of_an_earlie
         await forgotten.kill()
         await restore(forgotten)
         assert await forgotten.has() and not await forgotten.has("later")
+
+        # Now it runs before the restored members.
+        await kill(first, second)
+        await write(first)
+        assert "stop all members of the earlier restore" in await first.refusal()
+        await forgotten.kill()
+        await write(forgotten)
+        await start(first, forgotten)
+        assert await first.has()
 
 
 @in_loop

@@ -82,3 +82,10 @@ def test_roles_can_change_during_the_alarm_while_a_member_of_the_last_release_wo
     assert isinstance(database.do(c.RoleAdd("early")), c.AuthDone)
     database.do(c.ClusterVersion(c.VERSION_13))
     assert database.do(c.RoleAdd("late")) == CORRUPT
+
+
+def test_no_keyspace_gives_up_replicas_during_the_alarm():
+    database = LocalDatabase(DictTable())
+    database.do(c.ClusterVersion(c.VERSION_13))
+    database.do(c.SetAlarm(0, AlarmKind.CORRUPT, True))
+    assert database.do(c.SetReplicas("orders", 1, (), ())) == CORRUPT

@@ -882,7 +882,7 @@ class Database:
         if self._state.cluster_version >= VERSION_13:
             self._commands[ChangeRing] = partial(self._notify_if_done, buckets.change_ring_of_active_nodes)
         if is_fenced:
-            self._commands[DeleteBucket] = self._refuse_as_corrupt
+            self._commands |= dict.fromkeys((DeleteBucket, SetReplicas), self._refuse_as_corrupt)
         if full or self._alarms.has(AlarmKind.CORRUPT):
             self._commands[Calls] = self._refuse_for_space if full else self._refuse_as_corrupt
         if self._auth.enabled:

@@ -15,7 +15,7 @@ from ostraka.simulation.judges.mishaps import Answers, LastCopies
     ("fault", "engine", "members"),
     [
         ("older-copies", "raft", 3),
-        ("older-copies", "multipaxos", 1),
+        ("older-catalogs", "multipaxos", 1),
         ("wiped-nodes", "raft", 1),
         ("second-restores", "multipaxos", 3),
         ("clones", "raft", 1),

@@ -39,6 +39,22 @@ class OlderCopies(Mishap):
                 operator.copies[number][node].put_into(world.members[node])
 
 
+class OlderCatalogs(Mishap):
+    name = "the members lose changes of the catalog, and make others"
+
+    def happen(self, world: World, operator: Operator) -> None:
+        """`OlderCopies` seldom lets the new history become longer than the lost one, which counters can't show."""
+        copies = operator.copy_disks()
+        for _ in range(2):
+            operator.move_group()
+        with operator.changing_disks(world.nodes, self._dice):
+            for node in world.nodes:
+                world.note(f"n{node} gets the last copy of its disk")
+                copies[node].put_into(world.members[node])
+        for _ in range(roll(self._dice, 8)):
+            operator.create_keyspace()
+
+
 class WipedNodes(Mishap):
     name = "nodes start empty, with their old flags"
 
@@ -97,4 +113,11 @@ class NewAddresses(Mishap):
         operator.start([member.node])
 
 
-MISHAPS: Final[tuple[type[Mishap], ...]] = (OlderCopies, WipedNodes, SecondRestores, Clones, NewAddresses)
+MISHAPS: Final[tuple[type[Mishap], ...]] = (
+    OlderCopies,
+    OlderCatalogs,
+    WipedNodes,
+    SecondRestores,
+    Clones,
+    NewAddresses,
+)

@@ -61,7 +61,7 @@ class Operator:
         self._last_copies: Final = LastCopies(world)
         self._replicas: Final = self._any((1, 1, 3))
         # A lost change of the catalog suspends all keyspaces, which would hide other faults. So some runs have none.
-        of_catalog = [self._move_group, self._move_group, self._create_another]
+        of_catalog = [self.move_group, self.move_group, self.create_keyspace]
         self._changes: Final = self._any(([self._change_range], of_catalog, [*of_catalog, self._change_range]))
         self._backup: Values = {}
         self._further_keyspaces = 0
@@ -137,8 +137,7 @@ class Operator:
         for _ in range(2 + roll(self._dice, 6) if serving else 0):
             self._client.append(*self._any(serving))
         world.run_for(self._any((0, MILLISECOND, ELECTION_TIME)))
-        self._finish_deletions()
-        self.copies.append({node: snapshot_of(member) for node, member in world.members.items()})
+        self.copy_disks()
         self._any(self._changes)()
         world.run_for(roll(self._dice, ELECTION_TIME))
 
@@ -157,14 +156,16 @@ class Operator:
             self._client.call(member.node, DEFAULT, CreatePlacedKeyspace(name, splits, self._replicas, nodes))
             self._world.run_for(ELECTION_TIME)
 
-    def _create_another(self) -> None:
+    def create_keyspace(self) -> None:
+        """Create a further keyspace, which stays empty."""
         self._further_keyspaces += 1
         self._create(f"other-{self._further_keyspaces}")
 
-    def _move_group(self) -> None:
+    def move_group(self) -> None:
+        """Move a group of the first keyspace to any nodes."""
         member = self._world.members[self._any(self._world.nodes)]
         if member.group is not None and member.keyspaces is not None and member.keyspaces.placer.placements.groups:
-            placed = self._any(list(member.keyspaces.placer.placements.groups.values())[:2])  # Those with keys.
+            placed = self._any(list(member.keyspaces.placer.placements.groups.values())[:2])
             move = BeginPlacement(placed.group, placed.version, self._any_replicas(member.group), "the operator")
             self._client.call(member.node, DEFAULT, move)
             self._world.run_for(ELECTION_TIME)
@@ -183,6 +184,12 @@ class Operator:
         return choices[roll(self._dice, len(choices))]
 
     # Machines and disks.
+
+    def copy_disks(self) -> dict[NodeId, Volume]:
+        """Take a snapshot of each node's volume, and add them to `copies`."""
+        self._finish_deletions()
+        self.copies.append({node: snapshot_of(member) for node, member in self._world.members.items()})
+        return self.copies[-1]
 
     def some_nodes(self, dice: Dice) -> list[NodeId]:
         """The members, all members but one, all nodes, or any of them."""

@@ -12,6 +12,7 @@ from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, RESTORE_ADVICE
 from ostraka.storage.table.damage import mark_damaged
 from tests.server.machines import Machines, add_member, keyspace_on, kill, ostraka, restored, start, until
+from tests.server.test_histories import complaint
 from tests.server.test_listener import in_loop
 
 
@@ -196,6 +197,11 @@ async def test_the_smaller_side_of_a_fork_is_saved_before_it_is_replaced(tmp_pat
         await older[0].put("other")
         await alone.launch()
         await until(lambda: "save the data of the side without a quorum" in caplog.text)
+        for each in members:
+            await each.flush()
+        await kill(*members)
+        assert "2 different histories" in await complaint("recover", *[each.directory for each in members])
+        await start(*older)
         await recover(alone)
         assert await alone.has("forgotten")
         await older[0].command("member", "remove", alone.name)

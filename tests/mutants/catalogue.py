@@ -8,6 +8,7 @@ results; those of other catalogues are shown with Raft's.
     traps        which of the known traps of the engine's implementations it is (docs/protocols/raft.md numbers Raft's)
     file         the module, below src/ostraka
     old, new     the text to replace, which must be there once, and what takes its place
+    also         further replacements, each as [file, old, new], if several safeguards cover for each other
     tests        all of these must fail: tests by their pytest ids, scenes by their files
     seeds        the simulator must fail too, on one of so many seeds from 0; without it, it need not
     misfortunes  under which, as `ostraka simulate` names them, if not those that each seed draws
@@ -20,7 +21,7 @@ from __future__ import annotations
 import ast
 import shutil
 import tomllib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
@@ -47,6 +48,7 @@ class Mutant:
     new: str
     tests: tuple[str, ...]
     traps: tuple[int, ...] = ()
+    also: tuple[list[str], ...] = ()
     seeds: int = 0
     misfortunes: tuple[str, ...] = ()
     nodes: int = 0
@@ -69,11 +71,15 @@ class Mutant:
         ast.parse(mutated)
         return mutated
 
+    def parts(self) -> list[Mutant]:
+        """One mutant for each replacement."""
+        return [self, *[replace(self, file=file, old=old, new=new) for file, old, new in self.also]]
+
     def plant(self, place: Path) -> None:
         """Copy the production code to `place`, with the mistake in it."""
-        mutated = self.mutated()
         shutil.copytree(SOURCE / "ostraka", place / "ostraka")
-        (place / "ostraka" / self.file).write_text(mutated, encoding="utf-8")
+        for part in self.parts():
+            (place / "ostraka" / part.file).write_text(part.mutated(), encoding="utf-8")
 
 
 def load(*catalogues: Path) -> list[Mutant]:

@@ -24,7 +24,8 @@ A_FEW = (
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_can_be_applied(mutant: Mutant) -> None:
     """The text to replace is there exactly once, and the tests exist."""
-    assert mutant.mutated() != (ROOT / "src/ostraka" / mutant.file).read_text()
+    for part in mutant.parts():
+        assert part.mutated() != (ROOT / "src/ostraka" / part.file).read_text()
     assert mutant.tests, "no test is named"
     for test in mutant.tests:
         file, _, name = test.partition("::")

@@ -47,7 +47,8 @@ def test_the_member_with_another_history_serves_nothing_and_keeps_its_keys(conse
     forked = continue_from(cluster, {1: old[1], 2: old[2]}, later)
     assert serving(cluster, newest | forked) == {1: later, 2: later}
     assert keys_of(cluster.nodes[3]) == "abc"
-    assert any("different histories" in line for node in cluster.nodes.values() for line in node.said)
+    reports = [each.what for node in cluster.nodes.values() for each in node.host.problems.values()]
+    assert reports and all("different histories" in each and "side of 3 has no quorum" in each for each in reports)
     kept = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
 

@@ -175,6 +175,11 @@ class Group(Driver):
         self.read_waiters.is_behind = True
         self._keep_catching_up()
 
+    def note_fork(self) -> None:
+        """React to a replica with another history: see `recovery.forks`."""
+        self.catch_up()  # Only the side with a quorum serves local reads again.
+        self._flusher.flush_soon()  # `ostraka recover` finds the fork in the tables.
+
     def _keep_catching_up(self) -> None:
         clock = self._host.clock
 

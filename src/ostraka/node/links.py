@@ -155,14 +155,19 @@ class Links:
         is_admitted = driver.eras.admits(sender, said, driver.applied)
         if is_admitted != was_admitted:
             self._report_forks()
-            self._groups[driver.id].catch_up()  # Only the side with a quorum serves local reads again.
+            self._groups[driver.id].note_fork()
         return is_admitted
 
     def _report_forks(self) -> None:
         """Report the forked replicas that still belong to their groups."""
-        groups = self._groups.values()
-        found = [(each.id, node) for each in groups for node in each.eras.forked if node in each.status().everyone]
-        self._host.report("fork", Problem(forks.describe(*min(found)), forks.WAY_OUT) if found else None)
+        name, problem = self._host.timeline.name, None
+        for group in self._groups.values():
+            others = sorted([name(node) for node in group.eras.forked if node in group.status().everyone])
+            if others and problem is None:
+                has_leader = group.leader != 0 and group.leader not in group.eras.forked
+                what = forks.describe(group.id, name(self._identity.member), ", ".join(others), has_leader)
+                problem = Problem(what, forks.WAY_OUT)
+        self._host.report("fork", problem)
 
     # Probation.
 

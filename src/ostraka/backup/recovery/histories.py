@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import permutations
 from pathlib import Path
 
 from ostraka.database.cluster import lineage, nodes
 from ostraka.errors import WrongIdentity
 from ostraka.model.machine import Table
+from ostraka.node.recovery.forks import have_forked
 
 
 def changes(catalog: Table) -> int:
@@ -28,6 +30,26 @@ def require_one_history(catalogs: Mapping[Path, Table]) -> None:
     for newest in sorted(catalogs, key=lambda path: -changes(catalogs[path])):
         if not any(newest in each for each in histories):
             histories.append([path for path in sorted(catalogs) if continues(catalogs[newest], catalogs[path])])
+    _refuse_several(histories)
+
+
+def require_no_fork(paths: Sequence[Path], groups: Sequence[Mapping[Path, Table]]) -> None:
+    """Raise WrongIdentity if two replicas of a group have applied different entries. `groups`: their tables."""
+    forked = {
+        pair for tables in groups for pair in permutations(tables, 2) if have_forked(tables[pair[0]], tables[pair[1]])
+    }
+    histories: list[list[Path]] = []
+    for first in paths:
+        if not any(first in each for each in histories):
+            side = {first}
+            for path in paths:
+                if not any((path, other) in forked for other in side):
+                    side.add(path)
+            histories.append(sorted(side))
+    _refuse_several(histories)
+
+
+def _refuse_several(histories: list[list[Path]]) -> None:
     if histories[1:]:
         listed = ", and once for ".join(" ".join(map(str, each)) for each in histories)
         raise WrongIdentity(

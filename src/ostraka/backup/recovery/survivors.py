@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ostraka.backup.new_directory import require_finished
-from ostraka.backup.recovery.histories import changes, continues, require_one_history
+from ostraka.backup.recovery.histories import changes, continues, require_no_fork, require_one_history
 from ostraka.backup.recovery.lost_files import find_birth, find_identity
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restore import PartialCommits, raise_revision
@@ -255,6 +255,16 @@ class Recovered:
         self.keyspaces: Final = keyspaces.known(self.catalog)
         self.placements: Final = known_placements(self.catalog)
         self.buckets: Final = buckets.known(self.catalog)
+        groups = [DEFAULT_GROUP, *[group for each in self.keyspaces for group in each.groups]]
+        require_no_fork([each.path for each in self.survivors], [self._tables_of(group) for group in groups])
+
+    def _tables_of(self, group: GroupId) -> dict[Path, Table]:
+        found = {}
+        for each in self.sources_of(group):
+            with suppress(StorageError):
+                if (table := each.state_of(group)[0]) is not None:
+                    found[each.path] = table
+        return found
 
     def sources_of(self, group: GroupId) -> list[Survivor]:
         """The survivors whose replicas of a group count. An older copy of a node may have continued a removed one."""

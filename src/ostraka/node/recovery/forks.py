@@ -34,10 +34,33 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[Index, list[Era]]).decode
 
 
-def describe(group: GroupId, other: NodeId) -> str:
-    """A fork in an operator's words."""
+def describe(group: GroupId, own: str, others: str, has_leader: bool) -> str:
+    """A fork in an operator's words. `has_leader`: the side of the node named `own` has one."""
     name = "the default group" if group == DEFAULT_GROUP else f"the group {group}"
-    return f"this node and node {other:x} have different histories of {name}, so some disks are older copies"
+    sides = " and ".join(sorted((own, others)))
+    return (
+        f"{sides} have different histories of {name}, since some disks are older copies, and the side of "
+        f"{others if has_leader else own} has no quorum"
+    )
+
+
+def have_forked(one: Table, other: Table) -> bool:
+    """True if the stored states of two replicas show different entries at one index."""
+    (first, first_eras), (second, second_eras) = _stored(one), _stored(other)
+    found = {_era_at(each, min(first, second)) for each in (first_eras, second_eras)}
+    return len(found - {None}) > 1
+
+
+def _stored(table: Table) -> tuple[Index, list[Era]]:
+    row = table.get(_ROW)
+    return (0, []) if row is None else _decode(row)
+
+
+def _era_at(eras: list[Era], index: Index) -> Era | None:
+    for era in reversed(eras):
+        if era.first <= index:
+            return era
+    return None
 
 
 class Eras:
@@ -50,8 +73,7 @@ class Eras:
 
     def load(self, table: Table, applied: Index) -> None:
         """Read the eras of a state. An earlier release applies entries without them, which makes them useless."""
-        row = table.get(_ROW)
-        index, eras = (0, []) if row is None else _decode(row)
+        index, eras = _stored(table)
         self._eras = eras if index == applied else []
         self.last = self._eras[-1] if self._eras else None
 
@@ -80,7 +102,4 @@ class Eras:
 
     def era_at(self, index: Index) -> Era | None:
         """The era of an applied entry; None if it is unknown."""
-        for era in reversed(self._eras):
-            if era.first <= index:
-                return era
-        return None
+        return _era_at(self._eras, index)

@@ -174,6 +174,7 @@ class SimulatedMember:
         disk = self.disk_id if self._original_disk is None else 0xBAD000 + self.id
         endpoint = self._world.network.endpoint(computer, process, disk)
         endpoint.url = self.url if self.is_reachable else None
+        endpoint.has_moved = self.url != peer_url(self.id)
         if self.table_is_damaged:
             self._world.note(f"n{self.node}: the table is damaged")
             self.table_is_damaged, self.store = False, self._new_store()

@@ -327,6 +327,7 @@ class Endpoint:
         self.peers: Set[NodeId] = frozenset()
         self.addresses: Mapping[NodeId, str] = {}  # The addresses of peers, as far as this process knows them.
         self.url: str | None = None  # The address at which this process can be called.
+        self.has_moved = False  # False: each URL that the cluster records for this node leads to it.
         self.was_removed: Callable[[NodeId], bool] = lambda node: False
         self.refusals: Refusals = TrustedRefusals()
         self.disk_conflict: Callable[[NodeId, int], str] = lambda node, disk: ""
@@ -375,7 +376,9 @@ class Endpoint:
 
     def calls(self, other: Endpoint) -> bool:
         """True if this process knows the address at which the other one listens."""
-        return other.url is not None and other.id != self.id and self.addresses.get(other.id) == other.url
+        if other.url is None or other.id == self.id or other.id not in self.addresses:
+            return False
+        return not other.has_moved or self.addresses[other.id] == other.url
 
     def admits(self, other: Endpoint) -> bool:
         """True if this process accepts connections of the other one.

@@ -17,6 +17,7 @@ from ostraka.client import lease
 from ostraka.client.bft import gateway, quorum_calls
 from ostraka.client.connections import calls, channel
 from ostraka.model.ids import SECOND
+from ostraka.transport import resolver
 
 DELIVERY_TIME = 0.001  # Real seconds in which the kernel surely delivers the data that was sent.
 MAX_SHORT_WAIT = 0.01  # Virtual seconds. A longer wait gives the kernel that time.
@@ -62,6 +63,13 @@ class Selector(selectors.DefaultSelector):
         return events
 
 
+def _finished_lookup(host, start=resolver._shared_lookup):
+    """Look a name up while the time stands still."""
+    lookup = start(host)
+    lookup.exception()
+    return lookup
+
+
 def run(test: Coroutine[Any, Any, None]) -> None:
     """Run a test in a virtual loop, whose time is also that of all clients."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner, pytest.MonkeyPatch.context() as patch:
@@ -69,4 +77,5 @@ def run(test: Coroutine[Any, Any, None]) -> None:
         for module in (calls, channel, quorum_calls, gateway):
             patch.setattr(module, "now", lambda: int(loop.time() * SECOND))
         patch.setattr(lease, "clock", loop.time)
+        patch.setattr(resolver, "_shared_lookup", _finished_lookup)
         runner.run(test)

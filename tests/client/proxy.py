@@ -44,6 +44,11 @@ class Proxy:
         for side in [*self.sides]:
             side.transport.abort()
 
+    def silence(self) -> None:
+        """Let the present connections pass on nothing more, not even their end. New ones work."""
+        for side in self.sides:
+            side.other = None
+
     def loses(self) -> bool:
         """True if the next piece of data must be lost."""
         return self.one_in > 0 and self.dice.getrandbits(32) % self.one_in == 0

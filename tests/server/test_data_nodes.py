@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -122,6 +122,29 @@ async def test_the_outcome_is_unknown_if_the_member_falls_silent(tmp_path, monke
                 await call(client, PUT, key=b"k")
         assert (await call(client, PUT, key=b"k")).header.revision == 3
         for protocol in list(member.listener.grpc):
+            protocol.abort()
+
+
+@in_loop
+async def test_calls_that_time_out_do_not_keep_a_silent_connection_to_a_member(tmp_path, monkeypatch):
+    monkeypatch.setattr(forwarding, "CHECK_INTERVAL", 10_000_000)
+    async with (
+        running(flags(tmp_path, "m")) as member,
+        running(flags(tmp_path, "d", f"--join={member.url}")) as node,
+        AsyncClient(node.url, timeout=WHILE_STARTING) as client,
+    ):
+        await call(client, PUT, key=b"k")
+        silent = set(member.listener.grpc)
+        for protocol in silent:
+            protocol.transport.pause_reading()
+        with monkeypatch.context() as impatient:
+            impatient.setattr(forwarding, "SILENT_TIMEOUTS", 1)
+            while set(member.listener.grpc) <= silent:
+                with suppress(errors.NotExecuted):
+                    await client.get("k", timeout=0.1)
+                await asyncio.sleep(0.02)
+        assert await client.get("k")
+        for protocol in silent:
             protocol.abort()
 
 

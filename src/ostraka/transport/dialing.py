@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
+from ostraka.transport.resolver import Protocol, connect_tcp
 from ostraka.transport.tls import Credentials, uses_tls
 from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT
 from ostraka.transport.urls import UNIX, endpoint, server_name
-
-Protocol = TypeVar("Protocol", bound=asyncio.BaseProtocol)
 
 
 async def dial(url: str, credentials: Credentials, make: Callable[[], Protocol]) -> tuple[asyncio.Transport, Protocol]:
@@ -24,10 +23,9 @@ async def dial(url: str, credentials: Credentials, make: Callable[[], Protocol])
         tls = {"ssl": context, "server_hostname": server_name(url), "ssl_shutdown_timeout": SHUTDOWN_TIMEOUT}
     if host.startswith(UNIX):
         return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)
-    return await loop.create_connection(make, host, port, **tls)
+    return await connect_tcp(make, host, port, **tls)
 
 
 def is_refusal(error: Exception) -> bool:
     """True if `dial` has failed because the port is closed."""
-    # For a name with several addresses, the event loop joins their errors into one text, without a number.
-    return getattr(error, "errno", None) == errno.ECONNREFUSED or f"[Errno {errno.ECONNREFUSED}]" in str(error)
+    return getattr(error, "errno", None) == errno.ECONNREFUSED

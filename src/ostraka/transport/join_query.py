@@ -1,4 +1,4 @@
-"""Connections to a peer port that are no links: a new node's request for the members, and one for a client."""
+"""Connections to a peer port that are no links: a request for the members, a probe, and one for a client."""
 
 from __future__ import annotations
 
@@ -41,6 +41,13 @@ async def open_for_client(
             raise ConnectionAbortedError("it has closed the connection")
         transport.set_protocol(protocol)  # No input is lost, since the client speaks first.
         return transport
+
+
+async def probe(url: str, hello: Hello, credentials: Credentials) -> Hello:
+    """The hello of the node at this URL. No link comes up, since the hello is not confirmed. Raises OSError."""
+    async with _greeted(url, hello, credentials) as (answer, _, transport):
+        transport.close()
+        return answer
 
 
 @asynccontextmanager

@@ -4,7 +4,7 @@ The member with the lower id connects and sends a `Hello`. The other member answ
 confirms with a second `Hello`. Either member may refuse with a reason, which both log. If the member with the lower id
 doesn't connect for two seconds, the other one does, because the first may not know it yet, or may have removed it.
 After a connection is lost, both members call at once: see `_redial`. Data nodes get their links on demand, so
-whoever needs one calls at once.
+whoever needs one calls at once. `Keepalive` finds connections that were dropped without notice.
 
 All frames of one turn of the event loop are sent with one write. A connection with a full queue drops frames, because
 the consensus protocols expect a network that loses messages.
@@ -28,7 +28,8 @@ import msgspec
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal
-from ostraka.transport.join_query import open_for_client
+from ostraka.transport.join_query import open_for_client, probe
+from ostraka.transport.keepalive import Keepalive
 from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
@@ -180,14 +181,27 @@ class TcpNetwork:
         self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol
     ) -> asyncio.Transport:
         """Open a connection on which this node serves a client: see `wire.ClientHello`. Raises OSError."""
-        link, url = self._links.get((node, Channel.CONSENSUS)), self.members.get(node)
+        url = self._url_of(node, self._links.get((node, Channel.CONSENSUS)))
+        fields = msgspec.structs.asdict(self.hello)
+        fields.update(channel=wire.FOR_CLIENT, user=user, address=address)
+        return await open_for_client(url, wire.ClientHello(**fields), self.credentials, protocol)
+
+    async def peer_answers(self, link: _Connection) -> bool:
+        """True if the peer of this link answers on a new connection."""
+        try:
+            answer = await probe(self._url_of(link.peer, link), self.hello, self.credentials)
+        except OSError:
+            return False
+        return answer.member == link.peer
+
+    def _url_of(self, node: NodeId, link: _Connection | None) -> str:
+        """The URL for a further connection to a node, beside this link. Raises OSError."""
+        url = self.members.get(node)
         if not url:
             raise ConnectionRefusedError("its address is not known yet")
         url = url if link is not None and not link.has_tls else self._upgraded(url)
         self._check_scheme(url)
-        fields = msgspec.structs.asdict(self.hello)
-        fields.update(channel=wire.FOR_CLIENT, user=user, address=address)
-        return await open_for_client(url, wire.ClientHello(**fields), self.credentials, protocol)
+        return url
 
     def round_trip_times(self) -> dict[NodeId, float]:
         """The round-trip time to each connected member in seconds, if the system can measure it."""
@@ -415,6 +429,7 @@ class _Connection(asyncio.Protocol):
         self._queue: list[bytes] = []
         self._queued_bytes = 0
         self._handshake_timer: asyncio.TimerHandle | None = None
+        self._keepalive: Keepalive | None = None  # None before the handshake, and with a peer of an earlier release.
         self.name = "a peer"  # The peer's URL if it is known, for the log.
         self._refused = False  # True after the peer was refused. Its further frames are ignored.
         self._hello_accepted = False  # True for an accepted connection after the caller's first hello.
@@ -479,6 +494,8 @@ class _Connection(asyncio.Protocol):
             self.network.log_problem(self.name, f"the TLS handshake failed: {explain(exc)}")
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
+        if self._keepalive is not None:
+            self._keepalive.stop()
         self._mark_identified()
         if not self.closed.done():
             self.closed.set_result(None)
@@ -488,6 +505,12 @@ class _Connection(asyncio.Protocol):
         self.is_closed_here = True
         if self._transport is not None and not self._transport.is_closing():  # asyncio's TLS can't be closed twice.
             self._transport.close()
+
+    def _abort_as_silent(self) -> None:
+        """End the connection as if the network had reset it. `close` would wait for the unsent bytes."""
+        self.network.log_problem(self.name, "a connection is silent although the member answers, so it is opened again")
+        if self._transport is not None:
+            self._transport.abort()
 
     def send(self, frame: bytes) -> None:
         assert self._transport is not None, "frames go only over an established link"
@@ -521,6 +544,8 @@ class _Connection(asyncio.Protocol):
             return
         if self.established:
             self.network.traffic[self.peer].received_bytes += len(data)
+        if self._keepalive is not None:
+            self._keepalive.silent_ticks = 0
         received: bytes | bytearray = data
         if self._received:  # The beginning of this frame came with earlier data.
             self._received += data
@@ -560,7 +585,7 @@ class _Connection(asyncio.Protocol):
         """Handle a received frame. Returns False if no more frames may be read from this connection."""
         if not self.established:
             return self._handle_hello(frame)
-        if self.network.receiver is not None:
+        if self.network.receiver is not None and (frame or self._keepalive is None):
             self.network.receiver.received(self.peer, frame)
         return True
 
@@ -604,15 +629,23 @@ class _Connection(asyncio.Protocol):
             self._send_hello("")
             if not self.is_caller:
                 return True  # The caller must still confirm or refuse.
-        if self._handshake_timer is not None:
-            self._handshake_timer.cancel()
-        self._mark_identified()
-        self.established, self._established_at = True, self.network.loop.time()
-        self.peer_redials = hello.redials
+        self._establish(hello)
         if gate is not None and greeting is not None:
             gate.linked(self.peer, greeting)
         self.network.add_link(self)
         return not self.is_closed_here
+
+    def _establish(self, peer: Hello) -> None:
+        """End the handshake, and use the features that the peer has."""
+        network = self.network
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
+        self._mark_identified()
+        self.established, self._established_at = True, network.loop.time()
+        self.peer_redials = peer.redials
+        if min(peer.newest, network.hello.newest) >= wire.KEEPALIVE_VERSION:
+            peer_answers = partial(network.peer_answers, self)
+            self._keepalive = Keepalive(network.loop, partial(self.send, b""), peer_answers, self._abort_as_silent)
 
     def _ask_gate(self, gate: Gate, hello: Hello, greeting: Greeting | None) -> Objection:
         """Show a hello to the gate, unless its certificate belongs to another node. Returns the gate's objection."""

@@ -42,15 +42,16 @@ def reaches(url: str, listening: str) -> bool:
 def listen_url(url: str) -> str:
     """A URL at which a member can listen if others call it at this one. A name may not stand for its own address."""
     host, port = endpoint(url)
-    return url if not port or _is_loopback(host) or _address(host) else f"{urlsplit(url).scheme}://0.0.0.0:{port}"
+    return url if not port or _is_loopback(host) or ip_address(host) else f"{urlsplit(url).scheme}://0.0.0.0:{port}"
 
 
 def _is_loopback(host: str) -> bool:
-    address = _address(host)
+    address = ip_address(host)
     return host == "localhost" if address is None else address.is_loopback
 
 
-def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """The host as an IP address; None if it is a name."""
     try:
         return ipaddress.ip_address(host)
     except ValueError:

@@ -20,7 +20,8 @@ from ostraka.model.lineage import Lineage
 from ostraka.model.requests import Request, SnapshotMeta
 
 OLDEST_VERSION: Final = 1
-VERSION: Final = 1
+VERSION: Final = 2
+KEEPALIVE_VERSION: Final = 2  # From this version on, idle connections carry empty frames.
 MAGIC: Final = "ostraka"
 MAX_FRAME: Final = 256 << 20  # Maximum size of a frame in bytes: more than all uncommitted requests together.
 NO_DATA: Final = "this member has no data yet"  # The refusal of a request for the `Roster`.

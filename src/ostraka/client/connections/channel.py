@@ -2,7 +2,8 @@
 
 `transport.http2` implements the protocol. All output of one pass of the event loop is written together. If the server
 sends nothing while calls are pending, the client pings it. Without an answer, the client closes the connection, because
-a server that has lost power can't close it.
+a server that has lost power can't close it. Calls that have timed out count, too: otherwise a caller with short
+timeouts would keep a dead connection forever.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class Channel(asyncio.Protocol):
         self.http2: Final = ClientConnection(authority, self._has_output, now(), "https" if secure else "http")
         self.last_received = loop.time()  # The time of the last bytes.
         self._silent_since = loop.time()  # The same, or the time of the first call after a period without calls.
+        self._awaits_answer = False  # True from a call or a ping until the next bytes.
         self._probe: asyncio.Future[None] | None = None
         self._ping_sent: float | None = None  # The time of a ping that is not answered yet.
         self._ping_timer: asyncio.TimerHandle | None = None
@@ -129,7 +131,7 @@ class Channel(asyncio.Protocol):
             self._transport.abort()
             return
         self.last_received = self._silent_since = self._loop.time()
-        self._ping_sent = None
+        self._ping_sent, self._awaits_answer = None, False
         self.http2.feed(data, now())
         if not self.ready.done() and not self.http2.closed:
             self.ready.set_result(None)
@@ -178,6 +180,7 @@ class Channel(asyncio.Protocol):
 
     def _start_timers(self) -> None:
         """Start the timers for a new call: for its deadline, and for pings."""
+        self._awaits_answer = True
         if self._ping_timer is None:
             self._silent_since = self._loop.time()
             self._ping_timer = self._loop.call_later(PING_AFTER, self._ping_if_silent)
@@ -198,9 +201,9 @@ class Channel(asyncio.Protocol):
         self._schedule_deadline()
 
     def _ping_if_silent(self) -> None:
-        """Ping the server if it sends nothing while calls are pending. End the connection if it does not answer."""
+        """Ping the server if it sends nothing although it was called. End the connection if it does not answer."""
         self._ping_timer = None
-        if not self.http2.streams or self.http2.closed:
+        if not (self.http2.streams or self._awaits_answer) or self.http2.closed:
             return
         moment = self._loop.time()
         if self._ping_sent is not None and moment - self._ping_sent >= PING_TIMEOUT:
@@ -209,7 +212,7 @@ class Channel(asyncio.Protocol):
                 self._transport.abort()
             return
         if self._ping_sent is None and moment - self._silent_since >= PING_AFTER:
-            self._ping_sent = moment
+            self._ping_sent, self._awaits_answer = moment, True
             self.http2.ping(_on_pong)
         next_check = self._ping_sent + PING_TIMEOUT if self._ping_sent is not None else self._silent_since + PING_AFTER
         self._ping_timer = self._loop.call_later(max(next_check - moment, 0.01), self._ping_if_silent)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ostraka.client.connections import forks
 from ostraka.client.connections.tls import Tls, tls_fault
 from ostraka.errors import TlsError, Unavailable
+from ostraka.transport.resolver import connect_tcp
 
 if TYPE_CHECKING:
     from ostraka.client.connections.channel import Channel, Metadata
@@ -115,9 +116,7 @@ class Endpoint:
                 if address.host.startswith(UNIX):
                     await loop.create_unix_connection(lambda: channel, address.path, ssl=context, server_hostname=name)
                 else:
-                    await loop.create_connection(
-                        lambda: channel, address.host, address.port, ssl=context, server_hostname=name
-                    )
+                    await connect_tcp(lambda: channel, address.host, address.port, ssl=context, server_hostname=name)
                 connected = True
                 # A suspended process or another program may accept connections without answering.
                 await asyncio.shield(channel.ready)

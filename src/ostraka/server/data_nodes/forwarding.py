@@ -117,6 +117,7 @@ class _Upstream(asyncio.Protocol):
         self._client: Final = first.connection
         self._on_closed: Callable[[], object] | None = on_closed
         self._heard = self._clock.now()  # When the member has last sent something, or the first open call began.
+        self._awaits_answer = False  # True from a call until the next bytes, even if the call times out.
         self.target: Final = target
         self.relays: Final[dict[_Relay, None]] = {}
         self.transport: asyncio.Transport | None = None  # None: no byte of a call has left this node.
@@ -133,19 +134,21 @@ class _Upstream(asyncio.Protocol):
             self._write()
 
     def add(self, relay: _Relay) -> None:
-        if not self.relays:
+        if not self.relays and not self._awaits_answer:
             self._heard = self._clock.now()
+        self._awaits_answer = True
         self.relays[relay] = None
 
     def _check(self) -> None:
         now = self._clock.now()
         silence = 2 * CHECK_INTERVAL + SILENT_TIMEOUTS * self._member.group.engine.settings.election_timeout
-        if self._client.closed or now - self._heard > (silence if self.relays else IDLE_TIMEOUT):
+        waits = self._awaits_answer or bool(self.relays)
+        if self._client.closed or now - self._heard > (silence if waits else IDLE_TIMEOUT):
             self.close("it does not answer")
             return
         self._timer = self._clock.call_at(now + CHECK_INTERVAL, self._check)
         self.connection.expire(now)
-        if self.relays and now - self._heard > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
+        if waits and now - self._heard > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
             self.connection.ping(lambda: None)
 
     def _write_later(self) -> None:
@@ -156,7 +159,7 @@ class _Upstream(asyncio.Protocol):
             self.transport.write(self.connection.take())
 
     def data_received(self, data: bytes) -> None:
-        self._heard = self._clock.now()
+        self._heard, self._awaits_answer = self._clock.now(), False
         self.connection.feed(data, self._heard)
         if self.connection.closed:
             self.close(self.connection.reason)

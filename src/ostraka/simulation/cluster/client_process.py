@@ -57,6 +57,7 @@ class ClientProcess:
         self._surroundings: Final[dict[str, Any]] = {
             "now": lambda: queue.now,
             "clock": lambda: queue.now * (1 + self.clock_drift / MILLION) / SECOND,
+            "connect_tcp": lambda *args, **tls: self.loop.create_connection(*args),
             "gethostname": lambda: "simulated",
             "getpid": lambda: 1,
             "random": dice,
@@ -174,7 +175,7 @@ class ClientProcess:
 
     @contextmanager
     def _simulated_surroundings(self) -> Iterator[None]:
-        """Replace the clocks, the random sources and the process's name in the client's modules."""
+        """Replace the clocks, the random sources, the resolver and the process's name in the client's modules."""
         replaced = [(names, name, names[name]) for names, name in _replaceable(self._surroundings)]
         for names, name, _ in replaced:
             names[name] = self._surroundings[name]

@@ -28,7 +28,7 @@ from ostraka.errors import (
     TooLarge,
     Undone,
 )
-from ostraka.recipes import AsyncElection, AsyncQueue, Saga, base, blocking, locks, queue_keys, saga_worker
+from ostraka.recipes import AsyncElection, AsyncQueue, Saga, base, blocking, locks, saga_worker
 from ostraka.recipes import saga as sagas
 
 from .test_recipe_limits import Outage, full, require_empty, sharing, taken
@@ -165,16 +165,13 @@ async def test_a_bad_item_that_can_not_move_waits_too(endpoint):
                 assert (await fail(quick)).value == (await fail(quick)).value
 
 
-@pytest.mark.parametrize("count", [2, 3, 40])
-async def test_the_length_of_a_queue_reads_few_keys_and_ignores_other_queues(member, monkeypatch, count):
+async def test_the_length_of_a_queue_ignores_a_queue_whose_name_sorts_between_its_items(member):
     async with AsyncClient([member]) as client, AsyncQueue(client, "q") as queue:
-        others = [AsyncQueue(client, name).item("x") for name in ("q/1", "q/9", "q/urgent")]
-        await asyncio.gather(client.txn().then(*others).commit(), *(queue.put("x") for _ in range(count)))
+        items = [queue.item("x") for _ in range(110)]
+        others = [AsyncQueue(client, name).item("x") for name in ("q/1", "q/urgent", items[3].key.partition(b"-")[0])]
+        await asyncio.gather(*(client.put(each.key, "x") for each in (*items, *others)))
         await queue.put("later", delay=600)
-        seen, is_item = [], queue_keys.is_item
-        monkeypatch.setattr(queue_keys, "COUNT_PAGE", 3)
-        monkeypatch.setattr(queue_keys, "is_item", lambda prefix, key: seen.append(key) or is_item(prefix, key))
-        assert await queue.length() == count + 1 and 0 < len(seen) < 10
+        assert await queue.length() == 111
 
 
 async def test_items_are_added_and_done_only_with_their_transaction(member):

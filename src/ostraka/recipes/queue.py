@@ -47,7 +47,7 @@ from ostraka.client.operations import Key, Operation, ValueData, as_bytes
 from ostraka.errors import Compacted, Interrupted, Lost, NoSpace, NotOwner, OstrakaError
 from ostraka.recipes.base import MAX_DELAY, WAIT_TIMEOUT, backoff, commit, error_text, log, may_pass
 from ostraka.recipes.clients import async_client, own_transaction
-from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failures_of, is_item, name_of
+from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, failures_of, is_item, name_of
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
 
 FAILED_PAGE: Final = 20  # Failed items in one request. Each may have a megabyte.
@@ -151,7 +151,7 @@ class AsyncQueue:
             await own_transaction(self._client, transaction).put(item.key, value)
 
     async def length(self) -> int:
-        """The number of items that are ready, delayed or taken, at one revision."""
+        """The number of items that are ready, delayed or taken, at one revision. It reads all their keys."""
         keys = self._keys
         while True:
             revision = (await self._client.range(keys.ready, count_only=True)).revision
@@ -159,7 +159,7 @@ class AsyncQueue:
             with contextlib.suppress(Compacted):
                 count = sum([keys.holder(pair.key) is not None async for pair in scan(prefix=keys.taken)])
                 for prefix in (keys.ready, keys.delayed):
-                    count += await count_items(self._client, prefix, revision)
+                    count += sum([is_item(prefix, pair.key) async for pair in scan(prefix + b"0", prefix + b":")])
                 return count
 
     async def failed(self, limit: int = 100) -> list[FailedItem]:

@@ -12,7 +12,7 @@ from collections.abc import Container
 from functools import partial
 from typing import Final
 
-from ostraka.client import AsyncClient, Get, KeyValue
+from ostraka.client import Get, KeyValue
 from ostraka.client.connections.calls import UNCOUNTED, Calls
 from ostraka.client.kv import RANGE
 from ostraka.client.locks import (
@@ -22,8 +22,6 @@ from ostraka.client.locks import (
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import RangeResult, range_result
 from ostraka.recipes.base import seconds_until, time_after
-
-COUNT_PAGE: Final = 100  # Items at the end of a queue whose keys a count reads.
 
 _NAME: Final = re.compile(rb"(\d{1,20}-[0-9a-f]{8}|\d{19})(\.\d{1,20})?")  # In our format or in Go's.
 
@@ -90,22 +88,6 @@ def with_failures(name: bytes, failures: int) -> bytes:
 async def read_uncounted(calls: Calls, query: Get) -> RangeResult:
     """Read the first keys of a range. A count of the others would make a long queue slow."""
     return range_result(await calls.unary(RANGE, query.message(), writes=False, metadata=UNCOUNTED))
-
-
-async def count_items(client: AsyncClient, prefix: bytes, revision: int) -> int:
-    """The number of items with this prefix.
-
-    A count of the whole prefix would include other queues, such as `jobs/1` and `jobs/2` for `jobs`. So the server
-    counts only between two items. Their times have the same first digits.
-    """
-    scan = partial(client.scan, prefix + b"0", prefix + b":", revision=revision, keys_only=True, page=COUNT_PAGE)
-    count = 0
-    async for last in scan(reverse=True):
-        count += is_item(prefix, last.key)
-        if count == COUNT_PAGE:
-            first = await anext(pair.key async for pair in scan() if is_item(prefix, pair.key))
-            return count + (await client.range(first, last.key, revision=revision, count_only=True)).count
-    return count
 
 
 class ItemSearch:

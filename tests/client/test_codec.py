@@ -165,6 +165,15 @@ def test_an_assigned_value_is_not_taken_for_a_derived_one(validator, first, assi
         Codec(type(row)).encode(row, stored)
 
 
+def test_a_validator_that_reads_the_clock_changes_no_stored_date():
+    today = date(2026, 3, 1)
+    item = record("model", day=Annotated[date, pydantic.AfterValidator(lambda _: today)], name=(str, "a1"))
+    codec, items = Codec(list[item]), [item(day=date.min), item(day=date.min)]
+    stored = codec.encode(items)
+    today = date(2026, 3, 2)
+    assert codec.decode(stored) == items and codec.encode(items) == codec.encode(items, stored) == stored
+
+
 def test_a_correction_ends_with_its_value(kind):
     row = record(kind, at=datetime)(at=TWICE)
     data = Codec(type(row)).encode(row)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 from functools import partial
 from typing import Annotated
 from uuid import UUID, uuid4
@@ -97,7 +98,7 @@ def test_rows_and_indexes_change_together(client):
         assert (orders.delete(1), orders.delete(1), orders.get(1)) == (second, None, None)
         seen = [next(changes) for _ in range(3)]
     assert [(each.previous, each.row) for each in seen] == [(None, first), (first, second), (second, None)]
-    assert [pair.key for pair in client.scan(prefix="")] == [b"orders/@schema"]
+    assert [pair.key for pair in client.scan(prefix="")] == [b"orders/@forms", b"orders/@schema"]
 
 
 def test_a_refused_row_leaves_nothing_in_its_transaction(client):
@@ -170,7 +171,7 @@ def test_a_program_updates_an_index_that_it_does_not_know(client):
     assert ids(orders.find(customer="ann")) == [*range(1, 8), 9]
     orders.drop_index("customer")
     older.put(OlderOrder(10))
-    assert client.get_prefix("orders/").count == client.get_prefix("orders/@row/").count + 1
+    assert client.get_prefix("orders/").count == client.get_prefix("orders/@row/").count + 2
 
 
 def test_an_incomplete_index_is_not_used(client):
@@ -377,27 +378,107 @@ def test_a_rewrite_retypes_and_removes_indexed_fields(client):
     assert json.loads(client.get("orders/@row/p500:1#").value) == {"id": 1, "zip": "01067"}
 
 
-def test_a_new_serializer_needs_a_rewrite(client):
-    older, old = version(client, "token", token=UUID)
-    older.put(old(id=1, token=(token := UUID(int=7))))
-    as_hex = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.hex)]
-    orders, _ = version(client, "token", kind="model", token=as_hex)
-    with pytest.raises(ValueError, match="token in another form: call rewrite"):
-        orders.find(token=token)
-    orders.rewrite("hex")
-    assert ids(orders.find(token=token)) == [1]
+AS_HEX = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.hex)]
+AS_URN = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.urn)]
+AS_NUMBER = Annotated[
+    UUID,
+    pydantic.PlainSerializer(lambda value: value.int),
+    pydantic.BeforeValidator(lambda value: UUID(int=value) if isinstance(value, int) else value),
+]
+TOKEN = UUID(int=7)
+serializers = pytest.mark.parametrize(("before", "after"), [(UUID, AS_HEX), (AS_HEX, AS_URN), (AS_NUMBER, UUID)])
 
 
-def test_a_search_notices_rows_that_a_version_without_the_serializer_adds_later(client):
-    as_hex, token = Annotated[UUID, pydantic.PlainSerializer(lambda value: value.hex)], UUID(int=7)
-    orders, _ = version(client, "token", kind="model", id=as_hex, token=as_hex)
-    assert orders.find(token=token) == []
-    older, old = version(client, "token", id=UUID, token=UUID)
-    older.put(old(id=token, token=token))
-    for search in (orders.get, orders.delete, lambda each: orders.find(token=each)):
-        assert not search(UUID(int=8))
-        with pytest.raises(ValueError, match="in another form"):
-            search(token)
+@serializers
+def test_another_serializer_of_an_indexed_field_is_refused_until_a_rewrite(client, before, after):
+    older, old = version(client, "token", kind="model", token=before)
+    orders, row = version(client, "token", kind="model", token=after)
+    assert older.find(token=TOKEN) == [] and orders.get(1) is None
+    older.put(old(id=1, token=TOKEN))
+    for call in (
+        lambda: orders.find(token=TOKEN),
+        lambda: orders.page(1, index="token", start=TOKEN),
+        lambda: orders.put(row(id=2, token=TOKEN)),
+        lambda: client.collection("orders", row, key="id").put(row(id=2, token=TOKEN)),
+    ):
+        with pytest.raises(Refused, match=r"token in another form.*drop_index.*rewrite"):
+            call()
+    orders.drop_index("token")
+    with pytest.raises(Refused, match="token in another form"):
+        orders.find(token=TOKEN)
+    orders.rewrite("token", lambda each: row(**vars(each)), old_class=old)
+    assert ids(orders.find(token=TOKEN)) == [1]
+    with pytest.raises(Refused, match="token in another form"):
+        older.find(token=TOKEN)
+
+
+@serializers
+@pytest.mark.parametrize("is_from_older_client", [False, True])
+def test_another_serializer_of_the_key_is_refused(client, before, after, is_from_older_client):
+    (older, old), (orders, row) = (version(client, kind="model", id=each) for each in (before, after))
+    assert orders.get(TOKEN) is None
+    older.put(old(id=TOKEN))
+    if is_from_older_client:
+        client.delete("orders/@forms")
+    for call in (orders.get, orders.delete, lambda key: orders.find(id=key), lambda key: orders.put(row(id=key))):
+        with pytest.raises(Refused, match=r"id in another form.*copy the rows"):
+            call(TOKEN)
+    assert older.delete(TOKEN) == old(id=TOKEN) and client.get("orders/@forms")
+
+
+def test_a_model_whose_post_init_needs_its_fields_can_be_searched(client):
+    class Cart(pydantic.BaseModel):
+        id: int
+        prices: list[int]
+        total: int = 0
+
+        def model_post_init(self, context):
+            self.total = sum(self.prices)
+
+    carts = client.collection("orders", Cart, key="id", indexes=["total"])
+    carts.put(cart := Cart(id=1, prices=[3, 4]))
+    assert carts.find(total=7) == [carts.get(1)] == [cart]
+
+
+def test_a_wider_type_has_the_same_form(client):
+    for number, size in enumerate((Enum("Size", {"m": 2}), Enum("Size", {"s": 1, "m": 2}))):
+        orders, row = version(client, "size", size=size | None if number else size)
+        orders.put(row(id=number, size=size.m))
+    assert ids(orders.find(size=size.m)) == [0, 1]
+
+
+@pytest.mark.parametrize("declared", [[], ["created"]])
+def test_a_date_from_the_clock_stays_while_derived_fields_follow(client, declared):
+    today = first = date(2026, 3, 1)
+
+    @dataclass
+    class Bill:
+        id: int
+        month: int
+        sent: date
+        created: date = date.min
+        period: date = date.min
+        due: date = date.min
+        total: int = 0
+
+        def __post_init__(self):
+            self.created, self.total = today, 5 * self.month
+            self.period, self.due = date(2026, self.month, 1), self.sent + timedelta(days=1)
+
+    def expected(month, day):
+        return 1, month, date(2026, 3, day), first, date(2026, month, 1), date(2026, 3, day + 1), 5 * month
+
+    bills = client.collection("orders", Bill, key="id", indexes=declared)
+    bills.put(Bill(1, 1, first))
+    today = date(2026, 3, 2)
+    assert astuple(bill := bills.get(1)) == expected(1, 1)
+    bill.month, bill.sent = 12, date(2026, 3, 5)
+    bills.put(bill)
+    bills.rewrite("all")
+    assert astuple(bills.get(1)) == expected(12, 5)
+    older, old = version(client, month=int, sent=date)
+    older.put(old(id=1, month=3, sent=first))
+    assert astuple(bills.get(1)) == expected(3, 1)
 
 
 def test_a_bound_may_be_between_two_values(client):

@@ -12,7 +12,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 from uuid import UUID
 
-from ostraka.client.collections.indexes import SAMPLE_ROWS, Indexes, IndexSchema, take
+from ostraka.client.collections.indexes import Indexes, IndexSchema, take
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.ranges import Ranges, encode_values
 from ostraka.client.collections.reading import RowReader
@@ -23,7 +23,6 @@ from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Answer, AsyncTransaction
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
-from ostraka.model.declarations import is_model
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
@@ -125,9 +124,10 @@ class AsyncCollection(Generic[Row]):
 
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
+        if not self._indexes.is_key_checked:
+            async with self._client.transaction() as t:  # In the program's one, these reads would cause conflicts.
+                await self._indexes.check_forms(t)
         pair = await (self._transaction or self._client).get(self._indexes.row_prefix + self._whole_key(key))
-        if pair is None:
-            await self._check_class(None, {"prefix": key})
         return None if pair is None else (await self._reader.row(pair.key, pair.value))[0]
 
     async def put(self, row: Row) -> None:
@@ -160,7 +160,7 @@ class AsyncCollection(Generic[Row]):
 
         async def delete(t: AsyncTransaction) -> Row | None:
             if (data := await t._value(stored_key := self._indexes.row_prefix + encoded)) is None:
-                await self._check_class(None, {"prefix": key})
+                await self._indexes.check_forms(t)
                 return None
             row, _ = self._type.decode(stored_key, data, await self._indexes.stored_fields(t))
             await self._indexes.write_row(t, encoded, None)
@@ -240,28 +240,8 @@ class AsyncCollection(Generic[Row]):
         rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
         return await rewrite.run(self._client, f"{self.name}/@rewrite/{name}".encode(), progress)
 
-    async def _check_class(self, index: IndexSchema | None, selection: Selection) -> None:
-        """Raise Refused or ValueError if this lookup would miss the rows of another version of the class."""
-        if not self._indexes.is_class_checked:
-            async with self._client.transaction() as t:  # In the program's one, these reads would cause conflicts.
-                await self._indexes.check_class(t)
-        if not is_model(self._type.row_class):
-            return
-        # A version without the field's serializer may write at any time. Its rows are in another place.
-        try:
-            plain = self._ranges(index, selection, is_plain=True)
-        except (TypeError, ValueError):  # Only the serializer makes this value fit for a key.
-            return
-        if plain.bounds != self._ranges(index, selection).bounds:
-            async with self._client.transaction() as t:
-                for pair in await take(plain.scan(t, None, False, SAMPLE_ROWS), SAMPLE_ROWS):
-                    if row := pair if index is None else await t.get(self._indexes.row_prefix + pair.value):
-                        self._type.check_form(row.key, row.value)
-
-    def _ranges(self, index: IndexSchema | None, selection: Selection, is_plain: bool = False) -> Ranges:
+    def _ranges(self, index: IndexSchema | None, selection: Selection) -> Ranges:
         fields = [self._type.searched[each.name] for each in (self._type.key if index is None else index.fields)]
-        if is_plain:
-            fields = [each.without_serializer() for each in fields]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
         return Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
 
@@ -292,10 +272,11 @@ class AsyncCollection(Generic[Row]):
             raise TypeError(f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}")
         index = self._index_for(selection["index"]) if "index" in selection else None
         ranges = self._ranges(index, selection)
-        await self._check_class(index, selection)
         t = await self._reading_transaction(index)
         if index is not None and await self._reader.complete_index(t, index):
             t = await self._reading_transaction(index)
+        if index is not None or not self._indexes.is_key_checked:
+            await self._indexes.check_forms(t, () if index is None else index.fields)
         # Otherwise a later page would show the rows again that the caller's loop has moved ahead.
         view = t if self._transaction is None else t._without_later_writes()
         return _Selected(t, index, ranges, ranges.scan(view, after, selection.get("reverse", False), page))

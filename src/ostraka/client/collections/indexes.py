@@ -19,13 +19,13 @@ from msgspec.structs import replace
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
 from ostraka.client.collections.row_types import RowType
+from ostraka.client.collections.search_fields import Form
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.errors import AlreadyExists, Refused
-from ostraka.model.declarations import is_model
 
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
-SAMPLE_ROWS: Final = 10  # Rows with which a program compares its class once.
+SAMPLE_ROWS: Final = 10  # Rows with which a program compares its class, if an older client has stored no forms.
 STEP_BYTES: Final = 256 << 10  # Such a transaction takes no further rows after this size.
 
 
@@ -47,6 +47,11 @@ class Schema(msgspec.Struct, forbid_unknown_fields=True):
     key: tuple[KeyField, ...]
     indexes: dict[str, IndexSchema] = {}
 
+    @property
+    def indexed(self) -> list[KeyField]:
+        """The fields of all indexes that are in use."""
+        return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
+
 
 class Indexes:
     """The indexes of one collection. `declared`: those that this program uses."""
@@ -55,7 +60,9 @@ class Indexes:
         self._name: Final = name
         self._type: Final = row_type
         self._key: Final = row_type.key
-        self.is_class_checked = False
+        self.is_key_checked = False  # True if the key has its stored form, which never changes.
+        self._sampled: Final[set[str]] = set()  # Fields without a stored form that were compared with some rows.
+        self._forms_key: Final = f"{name}/@forms".encode()  # Older clients forbid further parts in the schema.
         self._schema_key: Final = f"{name}/@schema".encode()
         self.declared: Final = declared
         self.row_prefix: Final = f"{name}/@row/".encode()
@@ -88,13 +95,35 @@ class Indexes:
             )
         return schema
 
-    async def check_class(self, t: AsyncTransaction) -> None:
-        """Raise Refused or ValueError if lookups would find nothing, because of a new type of key or serializer."""
-        await self.schema(t)
-        if is_model(self._type.row_class):
-            for pair in (await next_step(t, self.row_prefix, None, SAMPLE_ROWS))[0]:
-                self._type.check_form(pair.key, pair.value)
-        self.is_class_checked = True
+    async def _forms(self, t: AsyncTransaction) -> dict[str, Form]:
+        """The stored forms of the fields in the key, and in the indexes that are in use."""
+        used = {field.name for field in (*self._key, *await self.stored_fields(t))}
+        try:
+            forms = msgspec.json.decode(await t._value(self._forms_key) or b"{}", type=dict[str, Form])
+        except msgspec.DecodeError as error:
+            raise Refused(f"{self._name}/@forms is damaged: delete this key ({error})") from None
+        return {name: form for name, form in forms.items() if name in used}
+
+    async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> dict[bytes, bytes | None]:
+        """Raise Refused if the class serializes the key or these fields in another way than the collection.
+
+        Returns the write that stores the missing forms, if there are any.
+        """
+        stored, missing = await self._forms(t), {}
+        for name in (field.name for field in (*self._key, *fields)):
+            form = self._type.form_of(name)
+            if any(form.get(sample, checksum) != checksum for sample, checksum in stored.get(name, {}).items()):
+                raise Refused(f"{self._name}: {self._type.form_advice(name)}")
+            if name not in stored and name in self._type.searched:
+                missing[name] = form
+        if missing.keys() - self._sampled and await t._value(self._schema_key) is not None:
+            rows, _ = await next_step(t, self.row_prefix, None, SAMPLE_ROWS)
+            for row in rows:
+                self._type.check_form(row.key, row.value, missing)
+            self._sampled.update(missing if rows else ())
+        if self._forms_key not in t._writes and {field.name for field in self._key} <= self._sampled.union(stored):
+            self.is_key_checked = True
+        return {self._forms_key: msgspec.json.encode(stored | missing)} if missing else {}
 
     async def stored(self, t: AsyncTransaction, declared: IndexSchema) -> IndexSchema:
         """An index as the schema has it, or else as it is declared."""
@@ -102,8 +131,7 @@ class Indexes:
 
     async def stored_fields(self, t: AsyncTransaction) -> list[KeyField]:
         """The fields of all indexes that are in use, with the defaults that they had when they were added."""
-        indexes = (await self.schema(t)).indexes.values()
-        return [field for index in indexes if index.state != "dropping" for field in index.fields]
+        return (await self.schema(t)).indexed
 
     async def _store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
         """Replace an index in the schema. None removes it."""
@@ -129,7 +157,7 @@ class Indexes:
     async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
         """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes."""
         schema = await self.schema(t)
-        writes = {self.row_prefix + key: row}
+        writes = {self.row_prefix + key: row} | await self.check_forms(t, schema.indexed)
         if await t._value(self._schema_key) is None:
             writes[self._schema_key] = msgspec.json.encode(schema)
         for index in schema.indexes.values():
@@ -193,6 +221,8 @@ class Indexes:
         if not await self.drop_step(t, declared.name):
             return False
         index = (await self.schema(t)).indexes.get(declared.name)
+        for key, forms in (await self.check_forms(t, declared.fields)).items():
+            t._set(key, forms)
         if index is None:
             await self._store(t, declared.name, index := declared)
         progress = self._progress_key(index)
@@ -215,6 +245,7 @@ class Indexes:
         for key, row in zip(keys, rows, strict=True):
             completed = await self.complete_row(t, row.key) if lacks_field(row.value, index.fields) else None
             entries.append(self.entry(index, key, completed or row.value))
+            self._type.check_form(row.key, row.value, [field.name for field in index.fields])
         if index.unique:
             await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
         for entry, key in zip(entries, keys, strict=True):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -10,9 +10,10 @@ import msgspec
 import msgspec.inspect
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
-from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.search_fields import Form, SearchField
 from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.nodes import node_of
+from ostraka.errors import Refused
 from ostraka.model.declarations import fields_of, is_model
 
 Row = TypeVar("Row")
@@ -37,6 +38,7 @@ class RowType(Generic[Row]):
         searched = {name: SearchField(row_class, name) for each in (key, *indexes) for name in as_tuple(each)}
         self.searched: Final = {each.stored.name: each for each in searched.values()}  # By their names in JSON.
         self.key: Final = self.key_fields(key)
+        self._forms: Final[dict[str, Form]] = {}
         self._strict: Final = Codec(row_class)
         self._codec: Final = Codec(row_class, verbatim=searched.keys())
 
@@ -98,25 +100,45 @@ class RowType(Generic[Row]):
             seen = self.with_defaults(data, indexed)
             row = self._codec.decode(seen)
             own = node_of(row).json
-            self._require_same_form(document, own)
+            if name := self._in_other_form(self.searched, document, own):
+                raise ValueError(self.form_advice(name))
             computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
             completed = self._codec.completed(seen, computed)
             return (row, data) if completed == seen and not computed else (self._codec.decode(completed), completed)
 
-    def check_form(self, key: bytes, data: bytes) -> None:
-        """Raise ValueError if a row fits the class, but lookups would miss it."""
-        try:
-            own = node_of(self._codec.decode(data)).json
-        except ValueError:
-            return
-        with self._naming(key):
-            self._require_same_form(msgspec.json.decode(data), own)
+    def form_of(self, stored_name: str) -> Form:
+        """The form of a field, which may have an index only in other programs. It is empty if the class lacks it."""
+        if stored_name not in self._forms:
+            names = {field.stored_name: name for name, field in self._fields.items()}
+            try:
+                self._forms[stored_name] = SearchField(self.row_class, names[stored_name]).form
+            except (KeyError, TypeError, ValueError):
+                self._forms[stored_name] = {}
+        return self._forms[stored_name]
 
-    def _require_same_form(self, stored: dict[str, Any], own: dict[str, Any]) -> None:
-        for name, field in self.searched.items():
-            if name in stored and not _is_same(field.stored, stored[name], own.get(name)):
-                advice = "copy the rows to a new collection" if field.stored in self.key else "call rewrite()"
-                raise ValueError(f"the class now stores {name} in another form: {advice}")
+    def check_form(self, key: bytes, data: bytes, names: Collection[str]) -> None:
+        """Raise Refused if lookups in these searched fields would miss a stored row."""
+        with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
+            stored = msgspec.json.decode(data, type=dict)
+            doubtful = [name for name in names if name in stored and not self.searched[name].can_find(stored[name])]
+            own = {}
+            with suppress(ValueError):  # Only a validator may be able to parse the value.
+                own = node_of(self._codec.decode(data)).json if doubtful else {}
+            if name := self._in_other_form(doubtful, stored, own):
+                raise Refused(f"the row {key!r}: {self.form_advice(name)}")
+
+    def _in_other_form(self, names: Collection[str], stored: dict[str, Any], own: dict[str, Any]) -> str | None:
+        for name in names:
+            if name in stored and not _is_same(self.searched[name].stored, stored[name], own.get(name)):
+                return name
+        return None
+
+    def form_advice(self, name: str) -> str:
+        """The error's text for a field with another serializer."""
+        advice = "call drop_index() for each index of the field, and then rewrite()"
+        if any(field.name == name for field in self.key):
+            advice = "copy the rows to a new collection"
+        return f"the class stores {name} in another form than the collection: use the same serializer, or {advice}"
 
     def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
         """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""

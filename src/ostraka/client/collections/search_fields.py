@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-import copy
 import re
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from enum import EnumType
+from functools import cached_property
+from itertools import islice
 from types import NoneType
 from typing import Any, Final, get_args
 from uuid import UUID
+from zlib import crc32
 
 import msgspec
 
 from ostraka.client.collections.keys import KeyField, Kind, encode_key
 from ostraka.model.declarations import classes_of, fields_of, is_model
+
+SAMPLE_MEMBERS: Final = 10  # Members of an enum that are part of a field's form.
 
 _NUMBERS: Final = (int, float, Decimal)
 _PYDANTIC_CLASSES: Final = {
@@ -23,6 +28,21 @@ _PYDANTIC_CLASSES: Final = {
     "EmailStr": str,
 }
 """Annotations of pydantic that are only constraints, with the classes of their values."""
+
+_SAMPLES: Final[dict[type, tuple[Any, ...]]] = {
+    bool: (False, True),
+    int: (0, -7, 1234567),
+    float: (0.0, -7.5, 1234.56789),
+    Decimal: (Decimal(0), Decimal("-7.5"), Decimal("1234.56789")),
+    str: ("", "42", " Zoë-b_C@d.org/ "),
+    UUID: (UUID("01234567-89ab-4def-8123-456789abcdef"),),
+    date: (date(2001, 2, 3),),
+    datetime: (datetime.fromisoformat("2001-02-03T16:05:06.789012+01:00"),),
+}
+"""Values that show what a serializer does. Their checksums are stored, so they must never change."""
+
+Form = dict[str, int]
+"""The checksums of a field's serialized samples. Each type and enum member has its own, so a field may get more."""
 
 
 class SearchField:
@@ -36,8 +56,8 @@ class SearchField:
         classes = [_PYDANTIC_CLASSES.get(each.__name__, each) for each in classes_of(declared.types)]
         self._row_class: Final = row_class
         self._name: Final = name
-        self._uses_serializer = is_model(row_class)
         self._classes: Final[list[Any]] = [each for each in classes if each is not NoneType]
+        self._enums: Final[list[Any]] = [each for each in classes if isinstance(each, EnumType)]
         if all(each in (tuple, list, set, frozenset, dict) for each in classes):
             raise ValueError(f'{name} has several values: give each its own field, and name them as ("a", "b")')
         default = None if declared.default is None else self._serialized(declared.default)
@@ -58,11 +78,25 @@ class SearchField:
             raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
         return encode_key([self.stored], [serialized])
 
-    def without_serializer(self) -> SearchField:
-        """This field as a version of the class without a serializer stores it."""
-        plain = copy.copy(self)
-        plain._uses_serializer = False
-        return plain
+    @cached_property
+    def form(self) -> Form:
+        """The fingerprint of this field's serializer."""
+        samples = {kind.__name__: each for kind, each in _SAMPLES.items() if {kind, Any}.intersection(self._classes)}
+        samples |= {f".{member.name}": (member,) for kind in self._enums for member in islice(kind, SAMPLE_MEMBERS)}
+        if self.is_optional:
+            samples["None"] = (None,)
+        return {name: crc32(b"".join(map(self._encode_sample, each))) for name, each in samples.items()}
+
+    def _encode_sample(self, sample: Any) -> bytes:
+        with suppress(TypeError, ValueError):
+            return encode_key([KeyField("", _kind_of(type(sample)))], [self._serialized(sample)])
+        return b"?"
+
+    def can_find(self, stored: Any) -> bool:
+        """True if a search can find this JSON value, or it may be an enum member of another version."""
+        with suppress(ValueError):
+            return self.encode(stored) == encode_key([self.stored], [stored])
+        return bool(self._enums)
 
     def rounded_up(self, bound: Any) -> Any:
         """The field's next value after a bound that is between two of them, such as noon or "2026-03" for a date."""
@@ -84,7 +118,7 @@ class SearchField:
                 return _converted(value, kind)
         if is_model(self._row_class):
             with suppress(TypeError, ValueError, AttributeError):  # It may be in the form that a serializer writes.
-                row = self._row_class.model_construct()
+                row = _blank_model(self._row_class)
                 self._row_class.__pydantic_validator__.validate_assignment(row, self._name, value)
                 if self._serialized(typed := getattr(row, self._name)) == _plain(value):
                     return typed
@@ -93,16 +127,25 @@ class SearchField:
 
     def _serialized(self, value: Any) -> Any:
         """The JSON value that a row with this value has."""
-        if not self._uses_serializer:
+        if not is_model(self._row_class):
             return _plain(value)
-        others = dict.fromkeys(self._row_class.model_fields)  # Otherwise their default factories would run.
-        row = self._row_class.model_construct(**others)
+        row = _blank_model(self._row_class)
         vars(row)[self._name] = value
         try:
             document = row.model_dump_json(include={self._name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:  # A serializer needs the other fields.
             return _plain(value)
         return msgspec.json.decode(document).get(self._name, _plain(value))
+
+
+def _blank_model(model: Any) -> Any:
+    """An instance with None in each field, so that no default factory runs."""
+    fields = dict.fromkeys(model.model_fields)
+    with suppress(Exception):  # The user's `model_post_init` may need real values.
+        return model.model_construct(**fields)
+    row = model.__new__(model)
+    row.__setstate__({"__dict__": fields, "__pydantic_fields_set__": set(fields)})
+    return row
 
 
 def _converted(value: Any, kind: Any) -> Any:

@@ -4,6 +4,7 @@
 - `plain`           the JSON of msgspec and pydantic, without checks;
 - `nodes`           the parts of a value, each with its part of the JSON;
 - `corrections`     the types and time zones that JSON lacks;
+- `derived`         the fields that a class computes from others; `clock_dates` finds those from the clock;
 - `unknown_fields`  the stored fields that a class lacks.
 """
 

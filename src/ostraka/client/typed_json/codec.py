@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.client.typed_json import plain
+from ostraka.client.typed_json.clock_dates import clock_dates
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
 from ostraka.client.typed_json.derived import derived_parts
 from ostraka.client.typed_json.nodes import Node, may_omit_defaults, node_of
@@ -170,6 +171,7 @@ class Codec:
         for path, types in found:
             if (before := stored.at(path)) and (after := own.at(path)) and before.json != after.json:
                 yield path, types
+        yield from clock_dates(stored, own, self._validated)
 
     def _validated(self, data: bytes) -> Any:
         """The value as msgspec or pydantic builds it."""

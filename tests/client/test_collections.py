@@ -440,6 +440,22 @@ def test_a_model_whose_post_init_needs_its_fields_can_be_searched(client):
     assert carts.find(total=7) == [carts.get(1)] == [cart]
 
 
+def test_a_search_is_refused_if_the_serializer_needs_other_fields(client):
+    class Ticket(pydantic.BaseModel):
+        id: Annotated[str, pydantic.AfterValidator(lambda text: text.rpartition(":")[2])]
+        shop: str
+
+        @pydantic.field_serializer("id")
+        def with_shop(self, value):
+            return f"{self.shop}:{value}"
+
+    tickets = client.collection("orders", Ticket, key="id")
+    with pytest.raises(ValueError, match="serializer of id needs other fields"):
+        tickets.get("1")
+    tickets.put(ticket := Ticket(id="1", shop="a"))
+    assert list(tickets.scan()) == [ticket]
+
+
 def test_a_wider_type_has_the_same_form(client):
     for number, size in enumerate((Enum("Size", {"m": 2}), Enum("Size", {"s": 1, "m": 2}))):
         orders, row = version(client, "size", size=size | None if number else size)
@@ -471,7 +487,8 @@ def test_a_date_from_the_clock_stays_while_derived_fields_follow(client, declare
     bills = client.collection("orders", Bill, key="id", indexes=declared)
     bills.put(Bill(1, 1, first))
     today = date(2026, 3, 2)
-    assert astuple(bill := bills.get(1)) == expected(1, 1)
+    bill = bills.get(1)
+    assert astuple(bill) == expected(1, 1)
     bill.month, bill.sent = 12, date(2026, 3, 5)
     bills.put(bill)
     bills.rewrite("all")

@@ -121,7 +121,7 @@ class RowType(Generic[Row]):
         with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
             stored = msgspec.json.decode(data, type=dict)
             doubtful = [name for name in names if name in stored and not self.searched[name].can_find(stored[name])]
-            own = {}
+            own: dict[str, Any] = {}
             with suppress(ValueError):  # Only a validator may be able to parse the value.
                 own = node_of(self._codec.decode(data)).json if doubtful else {}
             if name := self._in_other_form(doubtful, stored, own):

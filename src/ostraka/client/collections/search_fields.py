@@ -73,6 +73,8 @@ class SearchField:
             return encode_key([self.stored], [None])
         typed = self._typed(value)
         serialized = self._serialized(typed)
+        if serialized != self._serialized(typed, others=""):
+            raise ValueError(f"the serializer of {self._name} needs other fields: store its result in a field instead")
         is_other_text = self.stored.kind == "json" and isinstance(serialized, str) and serialized != _plain(typed)
         if is_bound and is_other_text and not isinstance(typed, UUID | str):
             raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
@@ -125,12 +127,12 @@ class SearchField:
         names = " or ".join(each.__name__ for each in self._classes)
         raise ValueError(f"{self._name} is declared as {names}, so it can't be compared with {value!r:.80}: convert it")
 
-    def _serialized(self, value: Any) -> Any:
-        """The JSON value that a row with this value has."""
+    def _serialized(self, value: Any, others: Any = None) -> Any:
+        """The JSON value that a row with this value has. `others`: the value of its other fields."""
         if not is_model(self._row_class):
             return _plain(value)
         row = _blank_model(self._row_class)
-        vars(row)[self._name] = value
+        vars(row).update(dict.fromkeys(vars(row), others) | {self._name: value})
         try:
             document = row.model_dump_json(include={self._name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:  # A serializer needs the other fields.

@@ -86,10 +86,11 @@ class Clones(Mishap):
     loses_data = False
 
     def happen(self, world: World, operator: Operator) -> None:
-        """The clone calls the other nodes, and their calls reach the original. A lone node would never meet it."""
+        """The clone calls the other nodes, and their calls reach the original. Only a linked peer can see both."""
         node = self._pick(world.all_nodes)
-        if -node not in world.members and world.all_nodes[1:]:
-            operator.meet()
+        operator.meet()
+        original = world.members[node].host
+        if -node not in world.members and original is not None and original.connected:
             world.note(f"n{node} is cloned")
             clone = world.add_clone(node)
             operator.copies[-1][node].put_into(clone)

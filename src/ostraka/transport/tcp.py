@@ -607,7 +607,8 @@ class _Connection(asyncio.Protocol):
             self.name = self.network.members[hello.member] or f"member {hello.member:x}"
         gate, greeting = self.network.gate, hello.greeting if isinstance(hello, wire.PeerHello) else None
         if gate is not None and (objection := self._ask_gate(gate, hello, greeting)):
-            return self._refuse(wire.OBJECTIONS[objection], self._own_hello(objection))
+            reason = wire.OBJECTIONS[objection].format(member=hello.member, disk=hello.disk)
+            return self._refuse(reason, self._own_hello(objection))
         if hello.refusal:
             self._handle_refusal(hello)
             return False

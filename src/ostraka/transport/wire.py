@@ -71,7 +71,7 @@ class Objection(IntEnum):
 
 
 OBJECTIONS: Final = {
-    Objection.FOREIGN: "the two nodes come from different foundings, restores or recoveries: see docs/histories.md",
+    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another history: see docs/histories.md"),
     Objection.FORKED: "the histories of the two nodes have forked: see docs/histories.md",
     Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
     Objection.CLONE: "another process runs with a copy of the same data directory",

@@ -69,7 +69,9 @@ class Site(Cluster):
 
     def restore(self, copies):
         """Restart the whole site, so that no node remembers how long the logs were."""
-        for number, (files, store) in sorted((self.stop(*self.nodes) | copies).items()):
+        disks = self.stop(*self.nodes) | copies
+        self.loop.heap.clear()  # Frames in flight end with their connections.
+        for number, (files, store) in sorted(disks.items()):
             self.start(number, copy.deepcopy(files), store.copy())
         self.wait(5)
 
@@ -105,7 +107,8 @@ def test_members_from_older_copies_serve_and_delete_nothing_until_their_latest_d
         with pytest.raises(NotExecuted, match="history"):
             site.get(number, b"k")
     site.restore(latest)
-    assert site.get(1, b"k") == b"2" and not any(map(site.problems, site.nodes))
+    assert site.get(1, b"k") == b"2"
+    assert not "".join(map(site.problems, site.nodes))
 
 
 def test_both_sides_remember_a_fork_until_all_have_copies_of_one_time():

@@ -16,7 +16,7 @@ HELP_TEXTS = re.compile(r"add_argument|[pP]arser|Flag$")
 ADVICE = re.compile(
     r"(?:[:;,] |\. |\b(?:or|and|first|then) )(?:delete|remove|restore|wipe|empty|erase|discard) "
     r"|`ostraka (?:\S+ )?(?:delete|remove|restore|recover)|--drop|can be deleted|\bempty (?:data )?(?:director|--data)"
-    r"|\b(?:rm|mv) |\bmove .*(?: away|directory)|\{(?:[\w.]+_ADVICE|[\w.]*deletion_advice)",
+    r"|\b(?:rm|mv) |\bmove .*(?: away|directory)|\{(?:(?-i:[\w.]+_ADVICE)|[\w.]*deletion_advice)",
     re.IGNORECASE,
 )
 

@@ -21,6 +21,7 @@ def answered(status: Status, message: str = "") -> Outcome:
     [
         (answered(Status.UNAVAILABLE, "etcdserver: no leader"), NotLeader, NotLeader),
         (answered(Status.UNAVAILABLE, "etcdserver: leader changed"), NotExecuted, NotExecuted),
+        (answered(Status.UNAVAILABLE, "ostraka: not executed: late"), NotExecuted, NotExecuted),
         (answered(Status.UNAVAILABLE, "etcdserver: request timed out"), OutcomeUnknown, NotExecuted),
         (answered(Status.UNAVAILABLE, "etcdserver: server stopped"), OutcomeUnknown, NotExecuted),
         (answered(Status.DEADLINE_EXCEEDED, "context deadline exceeded"), OutcomeUnknown, NotExecuted),

@@ -10,7 +10,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import ForUser, InKeyspace, Put, RoleRevokePermission, encode
-from ostraka.errors import NotLeader, OutcomeUnknown, TimedOut
+from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
 from ostraka.model.requests import Members, Request
 from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
 from ostraka.server.rpc import large_requests
@@ -175,7 +175,8 @@ def test_the_quota_includes_the_data_of_keyspaces(world):
     [
         (OutcomeUnknown("lost"), Status.UNAVAILABLE, "etcdserver: request timed out, possibly due to previous leader"),
         (NotLeader("nobody"), Status.UNAVAILABLE, "etcdserver: no leader"),
-        (TimedOut("late"), Status.UNAVAILABLE, "etcdserver: leader changed"),
+        (TimedOut("late"), Status.UNAVAILABLE, "ostraka: not executed: late"),
+        (StorageError("odd"), Status.UNAVAILABLE, "ostraka: the request may have been executed: odd"),
     ],
 )
 def test_an_error_says_whether_the_request_may_have_been_executed(world, error, status, text):

@@ -53,6 +53,7 @@ _BY_PART: Final[dict[str, type[OstrakaError]]] = {
     "HTTP status 413": errors.TooLarge,
     "grpc: error unmarshalling request": Refused,
     TOO_MUCH_INCOMPLETE: Overloaded,
+    "ostraka: not executed: ": NotExecuted,
     "this node has suspended its service": NotExecuted,
     "this member can't get a newer state": errors.Outdated,
     "messages in the making take over": Overloaded,  # The same refusal by servers of commit 5ef2a39.

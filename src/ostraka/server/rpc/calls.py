@@ -10,6 +10,7 @@ from google.protobuf.message import DecodeError
 from ostraka.database.error_messages import CORRUPT
 from ostraka.errors import (
     FutureRevision,
+    NotExecuted,
     NotLeader,
     OstrakaError,
     OutcomeUnknown,
@@ -18,6 +19,7 @@ from ostraka.errors import (
     RecoveringLog,
 )
 from ostraka.model.consistency import ReadLevel
+from ostraka.model.effects import Why
 from ostraka.model.ids import Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
@@ -141,6 +143,8 @@ class Rpc:
         refuse(self.call, self.tally, refusal, detail, error)
 
 
+NOT_EXECUTED: Final = "ostraka: not executed: "  # Begins a refusal after which a client may try again.
+
 LOGIN_DETAILS: Final = {
     "etcdserver: permission denied": "nothing was done: no role of this user permits the call",
     "etcdserver: invalid auth token": "nothing was done: log in again",
@@ -156,6 +160,8 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
     `error`: the name of a class in `ostraka.errors`, for the trailer `ostraka-error`.
     """
     detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
+    if refusal[1].startswith(NOT_EXECUTED):  # Clients of earlier releases don't know this text.
+        error = error or NotExecuted.__name__
     tally.handled[refusal[0]] += 1
     if isinstance(call, ServerCall):
         tally.failures.observe((tally.now() - call.started) * 1e-9)
@@ -214,7 +220,7 @@ class PendingCall:
 
 
 def refusal_for_error(error: OstrakaError, failed: OstrakaError | None) -> Refusal:
-    """The refusal that etcd gives for this error. `failed`: the error that ended this member, if any."""
+    """The refusal for this error: etcd's, if it has one. `failed`: the error that ended this member, if any."""
     match error:
         case NotLeader():
             return NO_LEADER
@@ -228,8 +234,12 @@ def refusal_for_error(error: OstrakaError, failed: OstrakaError | None) -> Refus
             return Status.UNAVAILABLE, f"ostraka: {error}"
         case FutureRevision():
             return Status.FAILED_PRECONDITION, f"ostraka: {error}"
+        case _ if failed is not None:
+            return SERVER_STOPPED
+        case NotExecuted():
+            return LEADER_CHANGED if str(error) == Why.TRANSFERRING else (Status.UNAVAILABLE, f"{NOT_EXECUTED}{error}")
         case _:
-            return LEADER_CHANGED if failed is None else SERVER_STOPPED
+            return Status.UNAVAILABLE, f"ostraka: the request may have been executed: {error}"
 
 
 def parse_message(kind: Any, message: bytes, end: Callable[[Refusal], None]) -> Any:

@@ -5,6 +5,7 @@ import pytest
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
+from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Entry
 from ostraka.node.recovery.forks import Eras
@@ -51,6 +52,26 @@ def test_the_member_with_another_history_serves_nothing_and_keeps_its_keys(conse
     assert reports and all("different histories" in each and "side of 3 has no quorum" in each for each in reports)
     kept = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
+
+
+@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+def test_no_snapshot_of_another_history_replaces_a_state(consensus):
+    cluster = Cluster(consensus, Settings(tail=1, compact_every=1))
+    old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
+    newest = continue_from(cluster, old, "abc")
+    forked = continue_from(cluster, {1: old[1], 2: old[2]}, "uvwxyz")
+    assert set(serving(cluster, forked)) == {1, 2}  # Their era begins after the last entry of the third.
+    for _ in range(20):
+        cluster.do(c.Put(b"z", b""))
+        for node in cluster.nodes.values():
+            node.host.flusher.flush(lambda: None)
+        cluster.wait(0.1)
+    assert set(serving(cluster, {3: newest[3]})) == {1, 2}
+    assert keys_of(cluster.nodes[3]) == "abc"
+    assert "different histories" in str([node.host.problems for node in cluster.nodes.values()])
+    pulled = cluster.nodes[3].default.snapshots.pulled_pieces
+    cluster.wait(60)
+    assert cluster.nodes[3].default.snapshots.pulled_pieces == pulled, "it pulls the snapshot again and again"
 
 
 def test_eras_are_forgotten_if_an_earlier_release_has_applied_entries():

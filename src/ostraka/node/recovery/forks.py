@@ -70,6 +70,7 @@ class Eras:
         self.last: Era | None = None  # None: unknown until the next epoch.
         self.forked: Final[dict[NodeId, int]] = {}  # With the life of the process that has shown it.
         self._eras: list[Era] = []
+        self._refused_sender: NodeId = 0  # Its snapshot has shown a fork. Its next message names its process.
 
     def load(self, table: Table, applied: Index) -> None:
         """Read the eras of a state. An earlier release applies entries without them, which makes them useless."""
@@ -94,11 +95,22 @@ class Eras:
         """
         era, life, common = message.era, message.life, min(applied, message.applied)
         own = self.era_at(common) if era is not None and era.first <= common else None
-        if own is not None and own != era:
+        if sender == self._refused_sender:
+            self.forked[sender], self._refused_sender = life, 0
+        elif own is not None and own != era:
             self.forked[sender] = life
         elif self.forked and (own is not None or self.forked.get(sender) != life):
             self.forked.pop(sender, None)
         return sender not in self.forked
+
+    def admits_snapshot(self, sender: NodeId, snapshot: Table, index: Index, applied: Index) -> bool:
+        """False if a snapshot at this index has other entries than those that this replica has applied."""
+        theirs = Eras()
+        theirs.load(snapshot, index)
+        if self.last is None or index < applied or theirs.era_at(applied) in (None, self.last):
+            return True
+        self._refused_sender = sender
+        return False
 
     def era_at(self, index: Index) -> Era | None:
         """The era of an applied entry; None if it is unknown."""

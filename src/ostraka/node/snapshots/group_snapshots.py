@@ -7,6 +7,7 @@ present one. `node.snapshots.transfer` has the protocol between the members.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from ostraka.model import effects, events
@@ -104,7 +105,7 @@ class GroupSnapshots:
         prefix = self._descriptor.next().prefix(self._group.id)
         self._host.store.drop(prefix)
         table = self._host.store.table(prefix)  # Stores the rows exactly as they arrive.
-        wanted = self._host, self._group.id, effect, table, self._fetched
+        wanted = self._host, self._group.id, effect, table, partial(self._fetched, effect.sources)
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         # Only the first pull is slow. If the log has outrun it, the next one must be faster.
         is_move = self._group.ids.since and not self._group.applied
@@ -115,11 +116,13 @@ class GroupSnapshots:
         if self._pull is not None:
             self._pull.stop()
 
-    def _fetched(self, meta: SnapshotMeta) -> None:
+    def _fetched(self, sources: tuple[NodeId, ...], meta: SnapshotMeta) -> None:
         """Report the end of a pull to the engine. It has succeeded if the new table has the requested log position."""
         assert self._pull is not None
         applied = self._pull.table.get(APPLIED)
         ok = self._pull.complete and applied is not None and decode_meta(applied).position == meta.position
+        # A leader may offer its snapshot before it has heard this replica, whose state may be the last of its history.
+        ok = ok and self._group.eras.admits_snapshot(sources[0], self._pull.table, meta.index, self._group.applied)
         self._group.add_event(events.SnapshotFetched(meta, ok))
 
     def install(self, effect: effects.InstallSnapshot, use: Callable[[bytes], None]) -> None:

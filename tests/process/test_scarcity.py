@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -21,6 +22,15 @@ from tests.process.recorder import put, until
 from tests.timeouts import DURING_FAULTS
 
 FILES = 200
+
+
+def wait_for_the_first_flushes(node: MemberProcess) -> None:
+    """A new cluster flushes its identity in the next round of maintenance, and needs new files for that."""
+    counts = []
+    while len(counts) < 3 or len(set(counts[-3:])) > 1:
+        put([node.endpoint], b"k", b"")
+        time.sleep(1)
+        counts.append(re.search(r"^ostraka_flushes_total .*", node.fetch("/metrics")[1], re.MULTILINE)[0])
 
 
 @pytest.mark.skipif(shutil.which("prlimit") is None, reason="prlimit is not installed")
@@ -45,6 +55,7 @@ def test_a_member_without_file_descriptors_keeps_serving_open_connections(start:
     cluster = start(3)
     node = cluster.nodes[0]
     assert node.pid is not None
+    wait_for_the_first_flushes(node)
     open_files = len(list(Path(f"/proc/{node.pid}/fd").iterdir()))
 
     def limit(files: int) -> None:

@@ -25,7 +25,7 @@ async def test_one_member_that_refuses_the_others_for_good_ends_none(tmp_path, c
         faulty, victim, *others = machines.plan(4)
         await faulty.launch()
         network = faulty.server.host.network
-        setattr(network, claim, lambda peer: "a wrong disk")
+        setattr(network, claim, lambda peer: "a wrong disk" if claim == "admit" else True)
         await victim.launch()
         for name in (faulty.name, *[each.name for each in others]):  # It also speaks under the ids of the others.
             member = faulty.server.config.member_ids()[name]

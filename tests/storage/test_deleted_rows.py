@@ -1,8 +1,8 @@
 """Deleted rows that scans skip are removed from RocksDB."""
 
+import shutil
 from contextlib import closing
 from queue import SimpleQueue
-from types import SimpleNamespace
 
 import pytest
 
@@ -53,7 +53,8 @@ def test_a_slow_scan_of_few_deleted_rows_removes_nothing(store):
 
 
 def test_nothing_is_rewritten_on_a_full_disk(store, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(total=1 << 30, free=1 << 20))
+    usage = shutil.disk_usage(".")._replace(total=1 << 30, free=1 << 20)
+    monkeypatch.setattr("shutil.disk_usage", lambda path: usage)
     store.write(dict.fromkeys(KEYS))
     assert not list(store.items(P, END, False))
     assert isinstance(store._deleted.removal.exception(), Overloaded)

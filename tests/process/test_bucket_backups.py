@@ -65,7 +65,7 @@ def test_backups_have_every_acknowledged_write(tmp_path: Path, capsys: pytest.Ca
             with Client([node.endpoint]) as client:
                 for key in expected:
                     client.bucket("hits").counter(key).add()
-        until(lambda: "backup of the bucket hits failed" in first.output(), "the backup is refused", cluster)
+        until(lambda: "can't reach a majority" in first.output(), "the backup is refused", cluster)
 
         def names_the_others() -> bool:
             """False if the first member has stalled, and does not know yet which others it can't reach."""
@@ -85,9 +85,10 @@ def test_backups_have_every_acknowledged_write(tmp_path: Path, capsys: pytest.Ca
                 return dict(client.bucket("hits").scan()) == expected
 
         until(converged, "the second member has all writes", cluster)
-        lost_id = id_of(third)
+        lost_id, seen = id_of(third), len(first.output())
         third.kill()
         shutil.rmtree(third.data)
+        until(lambda: "bucket hits failed" in first.output()[seen:], "the bucket's backup is refused", cluster)
         assert run(f"save safe {tmp_path}/safe") == 0, "durable W is 2, so two of the three owners are enough"
         assert values_in(tmp_path / "safe") == {b"key": 5}
         assert run(f"ring --drop {lost_id}") == 0
@@ -96,7 +97,6 @@ def test_backups_have_every_acknowledged_write(tmp_path: Path, capsys: pytest.Ca
         assert run(f"restore copy {tmp_path}/file") == 1
         assert "its ring has 2 members: use at most 2 replicas" in capsys.readouterr().err
         assert run("create copy --type counter --replicas 2") == run(f"restore copy {tmp_path}/file") == 0
-
         for node in (first, second):
             node.kill()
         assert main(["recover", str(first.data), str(second.data), "--save-keyspaces", str(recovered)]) == 0

@@ -81,7 +81,7 @@ def etcdctl(node: str, *words: str) -> str:
 
 
 def test_lease_commands_from_grant_to_revoke(run: Run, node: str) -> None:
-    for lease in run("lease", "list")[1].splitlines()[1:]:  # Those of earlier tests.
+    for lease in run("lease", "list")[1].splitlines()[1:]:  # The leases of earlier tests.
         run("lease", "revoke", lease)
     code, output = run("lease", "grant", "100", "--id", "abc")
     assert (code, output) == (0, "lease 0000000000000abc granted with TTL(100s)\n")

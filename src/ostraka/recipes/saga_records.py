@@ -39,7 +39,7 @@ class Progress(msgspec.Struct):
     error: str = ""  # The error of the present step's last attempt, or the reason why the run waits.
     wake_at: int = 0  # The run sleeps until this time, in nanoseconds since 1970.
     steps: list[str] = []  # The steps of all programs that have worked on the run. Older releases record none.
-    undos: list[str] = []  # Those of them that have an `undo`.
+    undos: list[str] = []  # The steps that have an `undo`.
     typed: list[str] = []  # The data and results that fitted their annotations when they were saved.
     attempts: int = 0  # The attempts of the present step that have begun.
     crashes: int = 0  # The number of the last attempts whose end was not saved. A running attempt counts.

@@ -60,7 +60,7 @@ class HardStates:
         self.generation = 0  # Rises whenever the log has lost records. It is lost with this file.
         self.saved_generation = 0  # The durable generation.
         self.tombstone = 0  # The version of the placements by which this node has last deleted a replica.
-        self.members: Members | None = None  # Those of the default group. None: still the first ones, or unknown.
+        self.members: Members | None = None  # The default group's members. None: the first ones, or unknown.
         self._saving = False
         self._under_way = 0  # The first log record that waits for the save in progress; 0: none.
         self._next = 0  # The first log record that waits for the next save; 0: none.

@@ -10,7 +10,6 @@ from ostraka.database.commands import VERSION_11, Compare, DeleteDone, DeleteRan
 from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.group import Group
-from ostraka.sharding.batches import MAX_CALLER_WAIT
 from ostraka.sharding.commands import (
     MAX_PART_KEYS,
     AbortRequest,
@@ -27,10 +26,12 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
-from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import PermissionsChanged, permitted, require
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Pause
+from ostraka.sharding.writes.batches import MAX_CALLER_WAIT
+from ostraka.sharding.writes.interactive import Committed
 
 from .local_group import LocalGroup, key, make_ledger_shard, make_shard, prepare, txn
 from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace

@@ -43,9 +43,10 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
-from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import shard
 from ostraka.sharding.steps import Ask, Propose
+from ostraka.sharding.writes.interactive import Committed
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 

@@ -11,10 +11,11 @@ from ostraka.labs.accounts import ACCOUNTS, Accounts
 from ostraka.labs.lesson import READY, Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.sharding import recovery
-from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import shard
 from ostraka.sharding.groups.ledger import Ledger
 from ostraka.sharding.steps import Work
+from ostraka.sharding.writes.interactive import Committed
 from ostraka.simulation.tools.trace import Sink
 
 PAPER: Final = "Gray and Lamport, Consensus on Transaction Commit, §3"

@@ -21,12 +21,13 @@ from ostraka.database.commands import KeyValue, Range, RangeDone, ReserveKeys
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
-from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import fresh_snapshot, snapshot_since
 from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.routing import parts_by_owner
 from ostraka.sharding.steps import Granted, Start, Together, Work
+from ostraka.sharding.writes.interactive import Committed
 
 WITHOUT_LOCKS: Final = 1 << 62
 """The number of each reservation without locks."""
@@ -80,15 +81,15 @@ def end_and_commit(
     end = Resolve(((_txn_id(reserved, request), ABORTED),))
     for group in coordinator.data:
         if group == coordinator.ledger:  # Its keys come last, after all other groups have answered.
-            coordinator.ending_reservations[request] = end
+            coordinator.attempts.ending_reservations[request] = end
         else:
             yield Start(propose(group, end))
     try:
         done = yield from commit
     except OstrakaError:
-        yield from coordinator.end_reservation(request)
+        yield from coordinator.attempts.end_reservation(request)
         raise
-    yield from coordinator.end_reservation(request)
+    yield from coordinator.attempts.end_reservation(request)
     return done
 
 

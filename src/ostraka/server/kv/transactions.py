@@ -26,7 +26,7 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps
 from ostraka.sharding.commands import ExecutedBefore, KeyRange, Leased, Write, bytes_of, value_with
-from ostraka.sharding.coordinator import Committed, Coordinator
+from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request
 from ostraka.sharding.reservations import (
     WITHOUT_LOCKS,
@@ -37,6 +37,7 @@ from ostraka.sharding.reservations import (
     wait_in_order,
 )
 from ostraka.sharding.steps import Work
+from ostraka.sharding.writes.interactive import Committed
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
 from ostraka.translation.transactions import commit_of, granted_keys, reserve_of, reserve_response

@@ -16,10 +16,10 @@ from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.routes import Done
-from ostraka.sharding.coordinator import Committed
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Work
+from ostraka.sharding.writes.interactive import Committed
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World

@@ -15,11 +15,11 @@ from ostraka.database.commands import LeaseGrant, LeaseGranted, LeaseRevoked, Pu
 from ostraka.database.error_messages import LEASE_NOT_FOUND
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import SECOND, Dice, Instant, roll
-from ostraka.sharding.batches import MIN_TICKETS_TO_WAIT
 from ostraka.sharding.commands import BeginSession, ReadLeases, RenewLeases, SessionRequest
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Together, Work
+from ostraka.sharding.writes.batches import MIN_TICKETS_TO_WAIT
 from ostraka.simulation.faults.faults import MAX_DRIFT
 from ostraka.simulation.workloads.sharded import Program, ShardedWorkload
 

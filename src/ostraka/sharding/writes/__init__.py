@@ -1,0 +1,1 @@
+"""The writes of a coordinator: commands and interactive transactions, alone or in batches."""

@@ -1,0 +1,325 @@
+"""Attempts of transactions: two-phase commit with a ledger.
+
+A transaction first locks its keys in all groups that own them. Then the ledger commits the transaction, and assigns its
+timestamp. After that, the client gets its answer, and the groups turn the writes into versions. If the ledger also has
+keys, it does these steps for them at once. Small transactions that run at the same time share the steps: see `batches`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import Final, TypeVar
+
+from ostraka.database.commands import (
+    VERSION_12,
+    Reply,
+)
+from ostraka.errors import (
+    NotExecuted,
+    OutcomeUnknown,
+    TimedOut,
+)
+from ostraka.model.ids import GroupId, Index, Instant, NodeId
+from ostraka.sharding.commands import (
+    ABORTED,
+    RESERVER,
+    Abort,
+    Busy,
+    Changed,
+    Decide,
+    DecideOnTerms,
+    Execute,
+    Forgotten,
+    KeyRange,
+    NotMine,
+    Outcome,
+    Prepare,
+    PrepareAndDecide,
+    Prepared,
+    ReadOutcomes,
+    Resolve,
+    Snapshot,
+    Terms,
+    Timestamp,
+    TxnId,
+    Write,
+)
+from ostraka.sharding.groups import overlay
+from ostraka.sharding.read_memory import Share
+from ostraka.sharding.recovery import propose, wait_for_holder
+from ostraka.sharding.routing import parts_by_owner
+from ostraka.sharding.steps import Ask, Pause, Propose, Start, Together, Work
+from ostraka.sharding.writes.batches import UNDECIDED, Batches
+from ostraka.sharding.writes.key_queues import KeyQueues
+
+T = TypeVar("T")
+
+WRITE_MEMORY_FACTOR: Final = 8
+"""The factor by which writes count towards the memory of requests, since each step makes copies of them."""
+
+CAUTIOUS_ATTEMPTS: Final = 16
+"""After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
+
+
+class Attempts:
+    """The attempts of one coordinator."""
+
+    def __init__(
+        self, ledger: GroupId, node: NodeId, life: int, version: Callable[[], int], now: Callable[[], Instant]
+    ) -> None:
+        self._ledger: Final = ledger
+        self._node: Final = node
+        self._life: Final = life
+        self._number = 0
+        self._version: Final = version
+        self._known_version = 0
+        self.queues: Final = KeyQueues()
+        self.batches: Final = Batches(ledger, self.new_txn, now)
+        self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
+        self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
+        self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
+
+    def knows(self, version: int) -> bool:
+        """True if all nodes know this command version."""
+        if self._known_version < version:
+            self._known_version = self._version()
+        return self._known_version >= version
+
+    def has_company(self, own_keys: int) -> bool:
+        """True if a request should try a batch, because this node is writing other keys than the request's own."""
+        return self.batches.is_busy or (len(self.queues) > own_keys and self.knows(VERSION_12))
+
+    def note_refusal(self) -> None:
+        """Let the next attempts ask before they lock."""
+        self._cautious = CAUTIOUS_ATTEMPTS
+
+    def end_reservation(self, request: bytes) -> Work[None]:
+        """Release the locks of a request's reservation in the ledger, unless that was done: see `reservations`."""
+        if request in self.ending_reservations:
+            yield Start(propose(self._ledger, self.ending_reservations.pop(request)))
+
+    def new_txn(self, start: Timestamp) -> TxnId:
+        self._number += 1
+        return TxnId(start, self._node, self._life, self._number)
+
+    def run_on_terms(
+        self, snapshot: Snapshot, first_start: Timestamp, writes: Sequence[Write], terms: Terms
+    ) -> Work[Reply]:
+        txn = self.new_txn(snapshot.timestamp)
+        return self.run(txn, first_start, prepares(snapshot, txn, first_start, (), writes), b"", terms)
+
+    def run(
+        self,
+        txn: TxnId,
+        first_start: Timestamp,
+        commands: Sequence[tuple[GroupId, Prepare]],
+        request: bytes,
+        terms: Terms,
+    ) -> Work[Reply]:
+        """Run one attempt of a transaction: lock its keys in all groups at the same time, then let the ledger decide.
+
+        Returns the commit's `Outcome`, or the reply that is the reason why it was not executed.
+        """
+        if self._cautious:
+            expected = yield from self._expected_refusal(commands)
+            if expected is not None:
+                return expected
+        # The ledger gets its `Prepare` together with the `Decide`, after all other groups.
+        own = next((command for group, command in commands if group == self._ledger), None)
+        if own is not None:
+            commands = [each for each in commands if each[0] != self._ledger]
+        refusals: list[Reply] = []
+        replies: list[Reply | Exception]
+        if len(commands) == 1:  # Without locks in other groups, waiting for a lock can't cause a deadlock.
+            replies = [(yield from self.lock(txn, first_start, *commands[0]))]
+        elif commands:
+            replies = yield Together(tuple([self.lock(txn, first_start, *each, refusals) for each in commands]))
+        else:
+            replies = []
+        locked = [
+            (group, reply.index)
+            for (group, _), reply in zip(commands, replies, strict=True)
+            if isinstance(reply, Prepared)
+        ]
+        if len(locked) == len(commands):
+            decide = _decision(txn, tuple(locked), request, first_start, terms)
+            if own is None:
+                return (yield from self.decide(decide))
+            yield from self.end_reservation(request)
+            decided = yield from self.decide(decide, own=own)
+            if isinstance(decided, Busy):
+                yield from wait_for_holder(self._ledger, self._ledger, decided, (first_start, txn))
+            return decided
+        self.note_refusal()
+        yield from self.end(txn, ABORTED, locked)
+        blocked: tuple[GroupId, Busy] | None = None
+        for (group, _), reply in zip(commands, replies, strict=True):
+            if isinstance(reply, Exception):
+                raise reply
+            if isinstance(reply, Busy):
+                blocked = group, reply
+            elif not isinstance(reply, Prepared):
+                return reply
+        assert blocked is not None, f"{txn} was refused without a reason"
+        yield from wait_for_holder(self._ledger, *blocked, (first_start, txn))
+        return blocked[1]
+
+    def _expected_refusal(self, commands: Sequence[tuple[GroupId, Prepare]]) -> Work[Reply | None]:
+        """Ask the groups without locks if they would refuse an attempt, so that it blocks no other one."""
+        self._cautious -= 1
+        for group, command in commands:
+            reply = yield Ask(group, command)
+            if isinstance(reply, Changed | Busy):
+                self.note_refusal()
+            if isinstance(reply, Changed):
+                return reply
+            if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.
+                yield from wait_for_holder(self._ledger, group, reply, None)
+                return reply
+        return None
+
+    def lock(
+        self,
+        txn: TxnId,
+        first_start: Timestamp,
+        group: GroupId,
+        command: Execute | Prepare,
+        refusals: list[Reply] | None = None,
+    ) -> Work[Reply]:
+        """Execute a command that locks keys. While another transaction has a conflicting lock, wait.
+
+        `refusals`: the refusals by all groups of the transaction, if it has several. It may have locks in the other
+        groups. So it returns `Busy` instead of waiting if the holder is older, or if another group has refused it.
+        """
+        try:
+            while True:
+                reply = yield from propose(group, command)
+                if not isinstance(reply, Busy):
+                    break
+                if refusals is not None and (refusals or (first_start, txn) > (reply.first_start, reply.holder)):
+                    break
+                yield from wait_for_holder(self._ledger, group, reply, (first_start, txn))
+                [outcome] = yield Ask(self._ledger, ReadOutcomes((txn,)))
+                if outcome is not None:  # An older transaction has aborted this one meanwhile.
+                    reply = outcome
+                    break
+        except TimedOut as error:
+            yield from self.end(txn, ABORTED, ((group, 0),))
+            raise error
+        if refusals is not None and not isinstance(reply, Prepared):
+            refusals.append(reply)
+        return reply
+
+    def decide(self, command: Decide, key: bytes = b"", own: Prepare | None = None) -> Work[Reply]:
+        """Let the ledger commit a transaction, and release its locks. Returns the ledger's reply.
+
+        `key`: if other writers of this node wait for it, it is unlocked without delay. `own`: the transaction's part in
+        the ledger's own ranges, which can be refused. Raises OutcomeUnknown if the transaction may have been committed.
+        """
+        timestamp: Timestamp = ABORTED
+        proposal = command if own is None else PrepareAndDecide(own, command)
+        is_sure = True  # Each attempt had a reply.
+        try:
+            try:
+                reply: Reply = yield Propose(self._ledger, proposal)
+            except OutcomeUnknown as error:
+                is_sure = False
+                reply = yield from propose(self._ledger, proposal, persistent=True)
+                if isinstance(reply, Forgotten) and not command.request:
+                    raise error
+            if isinstance(proposal, PrepareAndDecide) and isinstance(reply, Busy | NotMine):
+                reply = yield from self._retry_or_abort(proposal, reply, is_sure)
+            if isinstance(reply, Outcome):
+                timestamp = reply.timestamp
+        except TimedOut:
+            yield Start(self._settle(command))
+            raise OutcomeUnknown(UNDECIDED) from None
+        except NotExecuted as error:
+            yield from self.end(command.txn, ABORTED, command.prepared)
+            raise error
+        yield from self.end(command.txn, timestamp, command.prepared, self.queues.has_waiters(key))
+        return reply
+
+    def _retry_or_abort(self, command: PrepareAndDecide, reply: Reply, is_sure: bool) -> Work[Reply]:
+        """Repeat a command that met locks in the ledger's own ranges. If it can't succeed, abort the transaction.
+
+        A transaction with locks in other groups does not wait for an older transaction: see `lock`. `is_sure`: each
+        attempt had a reply, so none can still commit the transaction.
+        """
+        txn, age = command.decide.txn, (command.prepare.first_start, command.decide.txn)
+        while isinstance(reply, Busy) and not (command.decide.prepared and age > (reply.first_start, reply.holder)):
+            try:
+                yield from wait_for_holder(self._ledger, self._ledger, reply, age)
+            except NotExecuted as error:
+                raise (NotExecuted if is_sure else TimedOut)(str(error)) from None
+            try:
+                if is_sure:
+                    reply = yield Propose(self._ledger, command)
+            except OutcomeUnknown:
+                is_sure = False
+            if not is_sure:  # A refusal of this proposal says nothing about the earlier one.
+                reply = yield from propose(self._ledger, command, persistent=True)
+        if isinstance(reply, Busy | NotMine):  # A late repetition of the command must not commit it.
+            outcome = yield from propose(self._ledger, Abort(txn), persistent=True)
+            if isinstance(outcome, Outcome) and outcome.timestamp != ABORTED:
+                return outcome
+        return reply
+
+    def _settle(self, command: Decide) -> Work[None]:
+        """Abort a transaction, unless it has committed, and release its locks."""
+        outcome = yield from propose(self._ledger, Abort(command.txn), persistent=True)
+        if isinstance(outcome, Outcome):
+            yield from self.end(command.txn, outcome.timestamp, command.prepared)
+
+    def end(
+        self, txn: TxnId, timestamp: Timestamp, prepared: Iterable[tuple[GroupId, Index]], at_once: bool = False
+    ) -> Work[None]:
+        """Tell the groups a transaction's outcome, without waiting for them.
+
+        An attempt that was never proposed to the ledger can end as `ABORTED` without asking it. No other node can
+        commit this attempt.
+        """
+        for group, _ in prepared:
+            if at_once:
+                yield Start(propose(group, Resolve(((txn, timestamp),)), persistent=True))
+            elif group in self._ended:
+                self._ended[group].append((txn, timestamp))
+            else:
+                self._ended[group] = [(txn, timestamp)]
+                yield Start(self._resolve(group))
+
+    def _resolve(self, group: GroupId) -> Work[None]:
+        """Tell a group the outcomes of all transactions that end in this turn, in one command."""
+        try:
+            yield Pause(0)
+        finally:
+            outcomes = self._ended.pop(group)
+        yield from propose(group, Resolve(tuple(outcomes)), persistent=True)
+
+
+def with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[T]:
+    """Run a work that commits these writes. Raises Overloaded if other requests use the memory that they need."""
+    share.add(WRITE_MEMORY_FACTOR * sum([overlay.intent_size(write) for write in writes]))
+    return (yield from work)
+
+
+def _decision(
+    txn: TxnId, locked: tuple[tuple[GroupId, Index], ...], request: bytes, first_start: Timestamp, terms: Terms
+) -> Decide:
+    """The command that commits a transaction. Without terms, members of all releases know it."""
+    if terms == Terms():
+        return Decide(txn, locked, request, first_start)
+    return DecideOnTerms(txn, locked, request, first_start, terms)
+
+
+def prepares(
+    snapshot: Snapshot, txn: TxnId, first_start: Timestamp, reads: Iterable[KeyRange], writes: Iterable[Write]
+) -> list[tuple[GroupId, Prepare]]:
+    """The command for each group that owns some of the keys. All are made from one range map.
+
+    With a newer map, a key might belong to a group that has already prepared this attempt without that key. It would
+    reply as before, and the write would be lost.
+    """
+    parts = parts_by_owner(snapshot.ranges, reads, writes, attrgetter("key"))
+    return [(group, Prepare(txn, first_start, read, written)) for group, read, written in parts]

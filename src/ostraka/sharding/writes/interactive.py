@@ -1,0 +1,260 @@
+"""Commits of interactive transactions. Their clients have read at one timestamp, and send all writes together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from ostraka.database import results
+from ostraka.database.commands import (
+    VERSION_12,
+    DeleteRange,
+    Failure,
+    Range,
+    Reply,
+)
+from ostraka.database.error_messages import COMPACTED, LEASE_NOT_FOUND
+from ostraka.database.mvcc import OPEN_END
+from ostraka.errors import (
+    Conflict,
+    FutureRevision,
+    LeaseNotFound,
+    OutcomeUnknown,
+    Refused,
+)
+from ostraka.model.ids import GroupId
+from ostraka.sharding.commands import (
+    AbortRequest,
+    Busy,
+    Changed,
+    ExecutedBefore,
+    KeyRange,
+    Leased,
+    NotMine,
+    Outcome,
+    ReadOutcomes,
+    ReadRequest,
+    Snapshot,
+    Terms,
+    Timestamp,
+    TooLate,
+    Value,
+    Write,
+)
+from ostraka.sharding.groups import overlay
+from ostraka.sharding.groups.locks import is_one_key, merged, range_of
+from ostraka.sharding.groups.registry import LEASE_FULL
+from ostraka.sharding.groups.sorted_keys import SortedKeys
+from ostraka.sharding.leases import Leases, sizes_of
+from ostraka.sharding.read_memory import ReadMemory, Share
+from ostraka.sharding.reads import (
+    MAX_MOVE_PAUSE,
+    MOVE_PAUSE,
+    RANGE_TOO_LARGE,
+    fresh_snapshot,
+    read_snapshot,
+    snapshot_since,
+)
+from ostraka.sharding.recovery import propose
+from ostraka.sharding.steps import Ask, Pause, ReadIndex, Work
+from ostraka.sharding.writes.attempts import Attempts, prepares, with_room_for
+from ostraka.sharding.writes.tickets import ticket_of_commit
+
+
+class Committed(NamedTuple):
+    """The result of an interactive transaction."""
+
+    timestamp: Timestamp
+
+
+class Committer:
+    """Commits the interactive transactions of one coordinator."""
+
+    def __init__(self, ledger: GroupId, attempts: Attempts, leases: Leases, memory: ReadMemory) -> None:
+        self._ledger: Final = ledger
+        self._attempts: Final = attempts
+        self._leases: Final = leases
+        self._memory: Final = memory
+
+    def commit(
+        self,
+        start: Timestamp,
+        reads: Iterable[KeyRange],
+        writes: Iterable[Write | DeleteRange],
+        request: bytes,
+        first_start: Timestamp,
+        is_reserved: bool,
+    ) -> Work[Committed]:
+        """See `Coordinator.commit`."""
+        snapshot = yield from snapshot_since(self._ledger, start)
+        if start > snapshot.timestamp:
+            raise FutureRevision(f"no transaction can have begun at revision {start}: it does not exist yet")
+        listed = tuple(writes)
+        while True:
+            try:
+                return (yield from self._commit_at(snapshot, start, reads, listed, request, first_start, is_reserved))
+            except Conflict as conflict:
+                # Without reads, each call chooses its own start. So an earlier call may still commit at another one.
+                if start:
+                    raise conflict
+            except LeaseNotFound as missing:
+                if not start:
+                    raise missing
+                break  # An earlier call could still commit, once a lease with this id is granted.
+            snapshot = yield from fresh_snapshot(self._ledger)
+        return (yield from self._earlier_result(request, start, min(first_start or start, start), LEASE_NOT_FOUND))
+
+    def _commit_at(
+        self,
+        snapshot: Snapshot,
+        read_at: Timestamp,
+        reads: Iterable[KeyRange],
+        writes: Sequence[Write | DeleteRange],
+        request: bytes,
+        first_start: Timestamp,
+        is_reserved: bool,
+    ) -> Work[Committed]:
+        """Commit a transaction that began at `read_at`; 0: at the snapshot's timestamp. See `commit`."""
+        start = read_at or snapshot.timestamp
+        first_start = min(first_start or start, start)  # The ledger would never forget a request from the future.
+        locked = dict.fromkeys(reads)
+        values = yield from self._last_writes(snapshot, start, writes, locked)
+        if values == COMPACTED:
+            return (yield from self._earlier_result(request, start, first_start, TooLate()))
+        if isinstance(values, Failure):
+            raise Refused(values.message)
+        if not values and (read_at or not writes):  # A range that is empty in an old snapshot may have keys by now.
+            return Committed(start)  # All that it has read is from one snapshot.
+        entered: list[bytes] = []
+        timestamp: Timestamp = 0
+        try:
+            # All transactions use the same order, so there is no deadlock.
+            for key in () if is_reserved else sorted(values):
+                written = yield from self._attempts.queues.enter(key)
+                entered.append(key)
+                if written > start and range_of(key) in locked:
+                    yield ReadIndex(self._ledger)
+                    return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
+            if not is_reserved and self._attempts.has_company(len(entered)):
+                timestamp = yield from self._attempts.batches.commit(
+                    ticket_of_commit(locked, values, (request, start, first_start))
+                )
+                if timestamp:
+                    return Committed(timestamp)
+                self._attempts.note_refusal()
+            changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
+            commit = self._commit(snapshot, start, locked, changes, request, first_start)
+            if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
+                commit = self._memory.run(partial(with_room_for, changes, commit))
+            done = yield from commit
+            timestamp = done.timestamp
+            return done
+        finally:
+            for key in entered:
+                self._attempts.queues.leave(
+                    key, 0 if values[key] is None else timestamp
+                )  # A deletion may change nothing.
+
+    def _commit(
+        self,
+        snapshot: Snapshot,
+        start: Timestamp,
+        reads: Iterable[KeyRange],
+        writes: Sequence[Write],
+        request: bytes,
+        first_start: Timestamp,
+    ) -> Work[Committed]:
+        """Begin new attempts until one succeeds, or it is clear that none can succeed."""
+        pause = MOVE_PAUSE
+        leases = tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)}))
+        terms = Terms(leases, sizes=sizes_of(leases, writes))
+        while True:
+            txn = self._attempts.new_txn(start)
+            reply = yield from self._attempts.run(
+                txn, first_start, prepares(snapshot, txn, first_start, reads, writes), request, terms
+            )
+            if isinstance(reply, Outcome) and reply.timestamp:
+                return Committed(reply.timestamp)
+            if isinstance(reply, Busy) or (reply == LEASE_FULL and (yield from self._leases.find_room(terms))):
+                continue
+            if isinstance(reply, NotMine):
+                yield Pause(pause)
+                pause = min(2 * pause, MAX_MOVE_PAUSE)
+            snapshot = yield from fresh_snapshot(self._ledger)
+            if isinstance(reply, TooLate):  # The reason is its age, or another transaction has aborted this attempt.
+                [reply] = yield Ask(self._ledger, ReadOutcomes((txn,)))
+            if reply == LEASE_NOT_FOUND:
+                yield from self._leases.alive(terms.attached)
+                raise LeaseNotFound(LEASE_NOT_FOUND.message)
+            if isinstance(reply, Failure):
+                raise Refused(f"{reply.message}: the transaction was not executed")
+            if not isinstance(reply, NotMine | Outcome):
+                return (yield from self._earlier_result(request, start, first_start, reply))
+
+    def _last_writes(
+        self,
+        snapshot: Snapshot,
+        start: Timestamp,
+        writes: Iterable[Write | DeleteRange],
+        locked: dict[KeyRange, None],
+    ) -> Work[dict[bytes, Value] | Failure]:
+        """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`."""
+        values: dict[bytes, Value] = {}
+        order, ranges = SortedKeys(values), []
+        for write in writes:
+            if isinstance(write, Write):
+                values[write.key] = write.value
+                order.add(write.key)
+            else:
+                ranges.append(range_of(write.key, write.range_end))
+                for key in order.between(*ranges[-1]):
+                    del values[key]
+        if not ranges:
+            return values
+        locked.update(dict.fromkeys(ranges))
+        deleted = yield from self._memory.run(partial(self._keys_in, snapshot, start, ranges))
+        return deleted if isinstance(deleted, Failure) else {**dict.fromkeys(deleted), **values}
+
+    def _keys_in(
+        self, snapshot: Snapshot, at: Timestamp, ranges: Iterable[KeyRange], share: Share
+    ) -> Work[list[bytes] | Failure]:
+        """The keys in ranges that are to be deleted."""
+        keys: list[bytes] = []
+        for start, end in merged(ranges):
+            query = Range(start, end or OPEN_END, keys_only=True)
+            found = yield from read_snapshot(self._ledger, snapshot, query, at, share, results.MAX_RESULT_BYTES)
+            if isinstance(found, Failure):
+                return overlay.DELETION_TOO_LARGE if found is RANGE_TOO_LARGE else found
+            keys += [pair.key for pair in found.kvs]
+        size = sum(map(len, keys)) + overlay.DELETED_KEY_BYTES * len(keys)
+        return overlay.DELETION_TOO_LARGE if size > overlay.MAX_DELETED_BYTES else keys
+
+    def _earlier_result(
+        self, request: bytes, start: Timestamp, first_start: Timestamp, reply: Reply | None
+    ) -> Work[Committed]:
+        """The result of a request that this call can't execute: an earlier call may have executed it.
+
+        After the change of a single key, no earlier call can execute it later. Other refusals may not hold for an
+        attempt that has its locks already, or that goes to a key's next owner. So the ledger aborts these attempts.
+        """
+        is_final = isinstance(reply, Changed) and is_one_key(reply.range)
+        if request and not is_final and self._attempts.knows(VERSION_12):
+            yield from propose(self._ledger, AbortRequest(request, start))
+        found = (yield Ask(self._ledger, ReadRequest(request, first_start))) if request else None
+        if isinstance(found, ExecutedBefore):
+            return Committed(found.timestamp)
+        if found is not None:
+            raise OutcomeUnknown(
+                "the transaction may have been executed: it began so long ago that the cluster has forgotten its "
+                "outcome; read the data to find out"
+            )
+        if reply == LEASE_NOT_FOUND:
+            raise LeaseNotFound(LEASE_NOT_FOUND.message)
+        if isinstance(reply, Changed):
+            key = reply.range.start[:64]
+            what = f"the key {key!r}" if is_final else f"a key from {key!r} on"
+            raise Conflict(
+                f"{what} was changed after this transaction had read it; the transaction was not executed: run it again"
+            )
+        raise Conflict("the transaction took too long, and was not executed: run it again")

@@ -48,7 +48,7 @@ class Replica:
         self, own_id: int, settings: Settings, dice: Dice, _: Sign, saved: Any, applied: SnapshotMeta, *now: int
     ):
         self.id, self.settings, self.members = own_id, settings, applied.members
-        self.sequencer = min(applied.members.voters)
+        self.sequencer = min(applied.members.voters, default=0)  # A new node knows no voters, and never joins.
         self.leads = own_id == self.sequencer
         self.epoch = max([record.epoch for record in saved], default=0) + self.leads
         self.log: list[Entry] = [record.entry for record in saved if record.entry]  # Only the sequencer has a log.
@@ -85,7 +85,7 @@ class Replica:
             self.save(Logged(self.epoch, self.log[-1]))
         if self.leads:
             self.deliver(self.log[self.delivered : self.durable])
-        elif now >= self.poll_at:
+        elif now >= self.poll_at and self.sequencer:
             self.poll_at = now + self.settings.heartbeat
             poll = Poll(self.delivered + 1, (self.pending.life, self.pending.last_read_number))
             self.effects.append(do.Send(tuple(node for node in self.members.voters if node != self.id), poll, 0))
@@ -138,7 +138,9 @@ class Replica:
 
     @property
     def deadline(self) -> int | None:
-        return min([*self.pending.deadlines(), *([] if self.leads else [self.poll_at])], default=None)
+        return min(
+            [*self.pending.deadlines(), *([] if self.sequencer in (0, self.id) else [self.poll_at])], default=None
+        )
 
     def status(self) -> Status:
         role, leader, end = "leader" if self.leads else "follower", self.pending.leader, self.delivered

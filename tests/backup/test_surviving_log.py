@@ -11,9 +11,9 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.consensus.multipaxos import messages as multipaxos
 from ostraka.consensus.raft import messages as raft
 from ostraka.model.requests import Entry, Members, SnapshotMeta, genesis
-from tests.consensus.cluster import Cluster
+from ostraka.testing.engine_cluster import EngineCluster
+from ostraka.testing.engine_contract import change_faults, change_members, tight_settings
 from tests.consensus.raft.lone import THREE, logged
-from tests.consensus.test_engine_contract import change_fortune, change_members, hasty
 
 START = genesis(THREE)
 
@@ -83,10 +83,12 @@ def test_survivors_that_can_elect_a_leader_have_all_commits(protocol, members, s
 @pytest.mark.parametrize("engine", CONTINUE)
 def test_survivors_keep_all_commits_that_one_of_them_has(engine, seed):
     """After random faults, any set of members may survive."""
-    cluster = Cluster(ENGINES[engine], seed, nodes=(3, 5)[seed % 2], hasty=hasty, spare=seed // 2 % 2)
+    cluster = EngineCluster(
+        ENGINES[engine], seed, nodes=(3, 5)[seed % 2], draw_settings=tight_settings, spare=seed // 2 % 2
+    )
     dice, complete = cluster.random, 0
     for turn in range(80):
-        change_fortune(cluster)
+        change_faults(cluster)
         if cluster.members.keys() - set(cluster.were[0].voters) and dice.random() < 0.2:
             change_members(cluster)
         for n in cluster.members:

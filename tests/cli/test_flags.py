@@ -338,7 +338,7 @@ def test_units_of_the_flags_for_leader_leases():
 def test_the_consensus_flag_selects_the_engine():
     assert configure([], {})[0].consensus == "raft"
     assert configure(["--consensus", "multipaxos", "--leader-lease=900"], {})[0].consensus == "multipaxos"
-    assert "give raft or multipaxos or pbft" in error("--consensus=zab")
+    assert "there are raft, multipaxos, pbft" in error("--consensus=zab")
 
 
 def test_key_files_are_required_for_pbft_and_refused_for_others():

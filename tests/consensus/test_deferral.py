@@ -14,7 +14,7 @@ from ostraka.consensus.raft import RAFT
 from ostraka.model.effects import Effect, Send
 from ostraka.model.engine import Consensus
 from ostraka.model.events import Event, Receive, Saved
-from tests.consensus.cluster import Cluster
+from ostraka.testing.engine_cluster import EngineCluster
 
 
 class Watched:
@@ -51,11 +51,11 @@ def test_an_event_that_can_wait_has_no_effect(engine: Consensus, seed: int) -> N
         return Watched(engine, engine.restore(*made, **how), seen)
 
     watched = msgspec.structs.replace(engine, restore=restore)
-    cluster = Cluster(watched, seed, nodes=(3, 5, 1)[seed % 3], spare=2 * (seed % 2))
-    cluster.misfortunes.slowest_save = 5
+    cluster = EngineCluster(watched, seed, nodes=(3, 5, 1)[seed % 3], spare=2 * (seed % 2))
+    cluster.faults.slowest_save = 5
     dice = cluster.random
     for turn in range(150):
-        cluster.misfortunes.loss = 0.05 * (turn % 20 > 14)
+        cluster.faults.loss = 0.05 * (turn % 20 > 14)
         for n in cluster.members:
             if dice.random() < 0.3:
                 cluster.propose(n, dice.randint(1, 3))

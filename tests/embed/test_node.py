@@ -154,7 +154,7 @@ def test_arguments_are_checked_and_paths_may_be_strings(tmp_path):
             await node.client().put("k", "v")
 
     asyncio.run(run())
-    with pytest.raises(ConfigurationError, match="choose one of raft, multipaxos, pbft"):
+    with pytest.raises(ConfigurationError, match="there are raft, multipaxos, pbft"):
         Node(consensus="paxos")
     with pytest.raises(ConfigurationError, match=r'address: .* does not have the form "host:port"'):
         Node(address="127.0.0.1")

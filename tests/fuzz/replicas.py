@@ -19,7 +19,7 @@ from ostraka.model.engine import Consensus
 from ostraka.model.events import Event
 from ostraka.model.ids import SECOND, Index, NodeId
 from ostraka.simulation.cluster.keys import is_valid, key_of
-from tests.consensus.cluster import Cluster
+from ostraka.testing.engine_cluster import EngineCluster
 
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 TURNS: Final = 6  # Steps that the replica executes after each message.
@@ -28,7 +28,7 @@ TURNS: Final = 6  # Steps that the replica executes after each message.
 class Target:
     """A replica in the middle of its work, and the member that sends messages to it."""
 
-    def __init__(self, cluster: Cluster, own_id: NodeId, sender: NodeId) -> None:
+    def __init__(self, cluster: EngineCluster, own_id: NodeId, sender: NodeId) -> None:
         member = cluster.members[own_id]
         self.engine = copy.deepcopy(member.engine)
         self.sender = sender
@@ -37,9 +37,9 @@ class Target:
         self.applied: Index = member.state[0].index
 
 
-def busy_cluster(consensus: Consensus) -> Cluster:
+def busy_cluster(consensus: Consensus) -> EngineCluster:
     """A cluster that is executing requests."""
-    cluster = Cluster(consensus, seed=1, nodes=4 if consensus.signs else 3)
+    cluster = EngineCluster(consensus, seed=1, nodes=4 if consensus.signs else 3)
     cluster.run(5000)
     for n in cluster.members:
         cluster.propose(n, count=3)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from importlib import import_module
 from typing import Final
 
+from ostraka.loading import load
 from ostraka.model.engine import Consensus
 
 
@@ -28,3 +29,18 @@ class Engines(Mapping[str, Consensus]):
 
 
 ENGINES: Final[Mapping[str, Consensus]] = Engines()
+
+
+def find_engine(name: str) -> Consensus:
+    """A built-in engine by its name, or the user's own as `module:name`. Raises ValueError.
+
+    This imports code, so the name must come from the user, never from a data directory or a peer.
+    """
+    if name in ENGINES:
+        return ENGINES[name]
+    if ":" not in name:
+        raise ValueError(f"there is no engine {name!r}; there are {', '.join(ENGINES)}, and your own as module:name")
+    engine = load(name, "engine")
+    if not isinstance(engine, Consensus) or ":" in engine.name:
+        raise ValueError(f"{name} is not an engine: define an ostraka.model.engine.Consensus with no colon in its name")
+    return engine

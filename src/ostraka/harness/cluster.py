@@ -24,7 +24,7 @@ from typing import Final, Self
 
 import msgspec
 
-from ostraka.consensus.engines import ENGINES
+from ostraka.consensus.engines import find_engine
 from ostraka.errors import OstrakaError
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 
@@ -194,7 +194,7 @@ class Cluster:
         self.nodes: list[MemberProcess] = []  # The members.
         self.data_nodes: list[MemberProcess] = []
         self._create_nodes(addresses or choose_addresses(size))
-        self.keys: Final = self._make_keys() if ENGINES[consensus].signs else None
+        self.keys: Final = self._make_keys() if find_engine(consensus).signs else None
         if self.fresh and (existing := [str(node.data) for node in self.nodes if node.data.exists()]):
             raise ClusterFailed(f"{existing[0]} exists, but {ADDRESSES} is missing: give another directory")
 

@@ -16,7 +16,6 @@ from zlib import crc32
 import msgspec
 
 from ostraka.cli.__main__ import main
-from ostraka.consensus.engines import ENGINES
 from ostraka.harness.slow_disk import delay_on_request
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
@@ -110,7 +109,7 @@ class RecordedServer(server.Server):
 
     def __init__(self, loop: asyncio.AbstractEventLoop, config: ServerConfig, *others: Any, **named: Any) -> None:
         super().__init__(loop, config, *others, **named)
-        LogWriter(self.member, ENGINES[config.consensus], events_file(config.data_dir))
+        LogWriter(self.member, config.engine, events_file(config.data_dir))
 
 
 def record_on_request() -> None:

@@ -24,7 +24,7 @@ from ostraka.client import AsyncClient, Client, buckets
 from ostraka.client.connections.calls import READS, Ended
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.outcomes import error_of
-from ostraka.consensus.engines import ENGINES
+from ostraka.consensus.engines import find_engine
 from ostraka.database import commands, txn
 from ostraka.errors import NotExecuted
 from ostraka.harness.proxies import Proxied
@@ -99,7 +99,7 @@ class Recorder:
         self._cluster: Final = cluster
         self._sink: Final = sink
         self._start: Final = time.monotonic_ns()
-        self._trace: Final = trace.Trace(self, ENGINES[cluster.consensus], sink)
+        self._trace: Final = trace.Trace(self, find_engine(cluster.consensus), sink)
         self._judge: Final = RecordedRunJudge()
         self._is_violated = False
         # The actions that add the events, each with its time. They run in the order of these times.

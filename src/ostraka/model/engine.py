@@ -92,7 +92,7 @@ class Engine(Protocol):
     def log_records(self) -> tuple[Record, ...] | None:
         """The records of all entries in the log. Saved again, they replace the earlier ones.
 
-        None: some entries are not in memory.
+        None: some entries are not in memory. Without this method, an idle group keeps old segments of the shared log.
         """
 
 

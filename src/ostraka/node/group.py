@@ -228,6 +228,8 @@ class Group(Driver):
         If the log must be shortened (`max_size` is None), but does not fit into memory, its tail for slow followers
         becomes shorter, so that it soon fits.
         """
+        if not hasattr(self.engine, "log_records"):  # It is optional for users' engines.
+            return None
         records, settings = self.engine.log_records(), self.engine.settings
         if records is None:
             if max_size is None:

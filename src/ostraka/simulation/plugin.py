@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from ostraka.simulation.tools.trace import Event
 
 pytest_plugins = ("ostraka.testing.plugin",)  # The fixtures for real clusters. Their package uses this one.
+pytest.register_assert_rewrite("ostraka.testing.engine_contract", "ostraka.testing.engine_cluster")
 SEEDS = 10
 FIXTURE = "ostraka_world"
 
@@ -49,6 +50,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--ostraka-seeds", type=int, default=SEEDS, metavar="N", help=f"number of seeds for each test; {SEEDS}"
     )
     group.addoption("--ostraka-seed", type=int, metavar="SEED", help="run each test with this seed only")
+    group.addoption("--ostraka-engine", metavar="MODULE:NAME", help="the engine for ostraka.testing.engine_contract")
     group.addoption("--ostraka-html", type=_folder, metavar="FOLDER", help="write a page for each run that fails")
 
 

@@ -4,6 +4,7 @@
 - `cluster`  `ClusterUnderTest` and `ProgramUnderTest`, which the fixtures return
 - `server`   the server of these clusters
 - `program`  runs a user's program as a member
+- `engine_contract`  the tests that every consensus engine must pass, on the in-memory `engine_cluster`
 
 `ostraka.harness.proxies` cuts the connections between members.
 

@@ -23,23 +23,23 @@ from ostraka.model.requests import Members
 from ostraka.simulation.cluster.keys import sign_as
 from ostraka.simulation.faults.signed_lies import signed_lie
 from ostraka.simulation.faults.traitors import alter_message
-from tests.consensus.cluster import Cluster, Member
-from tests.consensus.test_engine_contract import change_fortune, hasty
+from ostraka.testing.engine_cluster import EngineCluster, EngineMember
+from ostraka.testing.engine_contract import change_faults, tight_settings
 
 
-class Betrayed(Cluster):
+class Betrayed(EngineCluster):
     """A cluster in which f of the first members are faulty."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         self.liars = Random(seed).sample(range(1, nodes + 1), faulty(nodes))
         self.lying = True
-        super().__init__(PBFT, seed, nodes, hasty=hasty, spare=2)
+        super().__init__(PBFT, seed, nodes, draw_settings=tight_settings, spare=2)
 
     @property
     def honest(self) -> list[NodeId]:
         return [n for n in self.members if n not in self.liars]
 
-    def turn(self, member: Member) -> None:
+    def turn(self, member: EngineMember) -> None:
         """The invariants are not checked on faulty members."""
         invariants = self.invariants
         if member.id in self.liars:
@@ -47,13 +47,13 @@ class Betrayed(Cluster):
         super().turn(member)
         self.invariants = invariants
 
-    def carry_out(self, member: Member, effect: Effect) -> None:
+    def carry_out(self, member: EngineMember, effect: Effect) -> None:
         if isinstance(effect, Evidence):
             assert effect.culprit in self.liars, f"n{effect.culprit} is accused, but not faulty"
         else:
             super().carry_out(member, effect)
 
-    def transmit(self, member: Member, send: Send) -> None:
+    def transmit(self, member: EngineMember, send: Send) -> None:
         if not self.lying or member.id not in self.liars or self.random.random() < 0.7:
             super().transmit(member, send)
             return
@@ -101,7 +101,7 @@ def wretched(seed: int, nodes: int) -> Betrayed:
     cluster = Betrayed(seed, nodes)
     dice = cluster.random
     for _ in range(40):
-        change_fortune(cluster)
+        change_faults(cluster)
         if seed % 2 and dice.random() < 0.2:
             change_one_member(cluster)
         for n in cluster.honest:

@@ -140,7 +140,12 @@ def read_survivor(path: Path) -> Survivor:
     records, damage = read_undamaged_records(files, identity)
     birth, lost = find_birth(files, identity.member, path.stem, records)
     damage += lost
-    engine = ENGINES[birth.consensus.partition(":")[0]]
+    engine = ENGINES.get(birth.consensus.partition(":")[0])
+    if engine is None:
+        raise ConfigurationError(
+            f"{path} has the log of the engine {birth.consensus}, whose rules this command does not know: "
+            "start a member, and save its data with `ostraka snapshot save --stale`"
+        )
     if engine.name not in CONTINUE:
         raise ConfigurationError(
             f"{path} belongs to a {engine.name.upper()} cluster, where each survivor may be faulty, so this "

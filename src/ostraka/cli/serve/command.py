@@ -17,7 +17,6 @@ from ostraka import __version__
 from ostraka.cli.serve.auth_token import read_auth_token
 from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, UNSUPPORTED_GATES, usage
 from ostraka.cli.serve.settings import TRUE, Setting, duration, normal, number, read_settings
-from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
@@ -138,7 +137,7 @@ def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> 
         peer_tls_upgrade=text.get("peer-tls-upgrade") in TRUE,
         strict_reconfig_check=text.get("strict-reconfig-check", "true") in TRUE,
         token=text.get("initial-cluster-token", default.token),
-        consensus=_one_of(settings, "consensus", tuple(ENGINES), default.consensus),
+        consensus=text.get("consensus", default.consensus),
         node_key=_path(settings, "node-key"),
         cluster_keys=_path(settings, "cluster-keys"),
         client_tls=_tls(settings, ""),

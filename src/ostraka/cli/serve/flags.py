@@ -101,7 +101,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "consensus",
         T,
         "raft",
-        "Consensus protocol: raft, multipaxos or pbft. It must be the same on all members, and never change.",
+        "Consensus protocol: raft, multipaxos, pbft, or your own as module:name. All nodes have the same, for ever.",
     ),
     Flag("node-key", T, "", "Only for pbft: file with this member's private key, from `ostraka keys init`."),
     Flag(

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.backup.new_directory import is_unfinished
-from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, WrongIdentity
 from ostraka.files import sync_directory
 from ostraka.server.process.config import ServerConfig
@@ -65,7 +64,7 @@ def _convert(config: ServerConfig, folder: Path) -> None:
             f"complete `etcdutl snapshot restore`, with the same --wal-dir. Otherwise {SAVE_ADVICE}; nothing was "
             "changed"
         )
-    if ENGINES[config.consensus].signs:
+    if config.engine.signs:
         raise ConfigurationError(NOT_FOR_PBFT)
     folder.rename(config.data_dir / _CONVERTING)
     sync_directory(config.data_dir)

@@ -9,10 +9,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from ostraka.consensus.engines import ENGINES
+from ostraka.consensus.engines import find_engine
 from ostraka.consensus.quorum import phases
 from ostraka.errors import ConfigurationError
-from ostraka.model.engine import Settings
+from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
 from ostraka.model.paths import require_local
 from ostraka.model.placement import REPAIR_AFTER
@@ -96,7 +96,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     processes: int = 1  # See `data_nodes.processes`.
     process_peer_port: int = 0  # The peer port of the second process; 0: the default.
     process: int = 1  # The number of this process.
-    consensus: str = "raft"  # One of `consensus.engines.ENGINES`.
+    consensus: str = "raft"  # See `find_engine`.
     node_key: Path | None = None  # This member's private key, for consensus with signatures.
     cluster_keys: Path | None = None  # The public keys of all members.
     client_tls: TlsConfig = TlsConfig()
@@ -147,10 +147,17 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         return self.member_ids()[self.name]
 
     @property
+    def engine(self) -> Consensus:
+        try:
+            return find_engine(self.consensus)
+        except ValueError as error:
+            raise ConfigurationError(f"--consensus: {error}") from error
+
+    @property
     def protocol(self) -> str:
         """The settings that all members share for ever: the engine, and its phase 2 quorum unless it is a majority."""
         size = self.settings.phase2_quorum
-        return f"{self.consensus}:{size}" if size else self.consensus
+        return f"{self.engine.name}:{size}" if size else self.engine.name
 
     @property
     def cluster_id(self) -> int:
@@ -237,7 +244,7 @@ def _check_paths(config: ServerConfig) -> None:
 def _check_nodes(config: ServerConfig) -> None:
     check_label("--zone", config.zone)
     for flag, is_given in (("join", config.join), ("zone", config.zone), ("processes", config.processes > 1)):
-        if is_given and config.consensus == "pbft":
+        if is_given and config.engine.signs:
             raise ConfigurationError(f"--{flag}: a PBFT cluster has no data nodes and no zones: leave it out")
     if config.processes > MAX_PROCESSES:
         raise ConfigurationError(
@@ -247,7 +254,7 @@ def _check_nodes(config: ServerConfig) -> None:
 
 def _check_quorum(config: ServerConfig) -> None:
     size, voters = config.settings.phase2_quorum, config.member_ids().values()
-    if size and config.consensus != "multipaxos":
+    if size and config.engine.name != "multipaxos":
         raise ConfigurationError(f"--phase2-quorum is for --consensus multipaxos, not {config.consensus}: leave it out")
     try:
         phases([] if config.existing or config.join else voters, size)
@@ -277,9 +284,7 @@ def _check_times(settings: Settings) -> None:
 
 
 def _check_engine(config: ServerConfig) -> None:
-    if config.consensus not in ENGINES:
-        raise ConfigurationError(f"--consensus {config.consensus}: choose one of {', '.join(ENGINES)}")
-    signs = ENGINES[config.consensus].signs
+    signs = config.engine.signs
     for flag, path in (("node-key", config.node_key), ("cluster-keys", config.cluster_keys)):
         if signs and path is None:
             raise ConfigurationError(

@@ -30,7 +30,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.backup.new_directory import require_finished
-from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import Failure, MemberInfo
 from ostraka.database.machine import Database, MakeApplication
 from ostraka.errors import (
@@ -246,7 +245,7 @@ class Server:
             self._processes = Processes(self.member, config, self._make_dashboard)
 
     def _open_groups(self, birth: Birth) -> None:
-        config, consensus = self.config, ENGINES[self.config.consensus]
+        config, consensus = self.config, self.config.engine
         keyed = birth.voters if consensus.signs else ()
         self._initial_members = Configuration(birth.voters, keys=tuple([(node, birth.keys[node]) for node in keyed]))
         machine = partial(Database, byzantine=consensus.signs, make_application=self._make_application)

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ostraka.consensus.engines import ENGINES
+from ostraka.consensus.engines import find_engine
+from ostraka.loading import load
 from ostraka.model.ids import Instant
 from ostraka.simulation.cluster.world import WORKLOADS, SeedFailed, World
 from ostraka.simulation.faults.fault_plan import PlannedFault, parse_fault
@@ -51,7 +50,7 @@ def world_of(scenario: Scenario, sink: Sink | None = None) -> World:
     own = scenario.workload not in WORKLOADS
     return World(
         scenario.seed,
-        consensus=_find(scenario.engine, ENGINES, "engine"),
+        consensus=find_engine(scenario.engine),
         nodes=scenario.nodes,
         clients=scenario.clients,
         calls=scenario.calls,
@@ -59,25 +58,18 @@ def world_of(scenario: Scenario, sink: Sink | None = None) -> World:
         data_nodes=scenario.data_nodes,
         zones=scenario.zones,
         faults=None if scenario.faults is None else [parse_fault(each) for each in scenario.faults],
-        workload=_find(scenario.workload, WORKLOADS, "workload") if own else scenario.workload,
+        workload=_own_workload(scenario.workload) if own else scenario.workload,
         sink=sink,
         interventions=scenario.interventions,
     )
 
 
-def _find(name: str, known: Mapping[str, Any], kind: str) -> Any:
-    """Find a built-in engine or workload by its name, or the user's own as module:name."""
-    module, _, attribute = name.partition(":")
-    if not attribute:
-        if name not in known:
-            raise ValueError(f"there is no {kind} {name!r}; there are {', '.join(known)}, and your own as module:name")
-        return known[name]
-    if "" not in sys.path:
-        sys.path.insert(0, "")
-    try:
-        return getattr(import_module(module), attribute)
-    except (ImportError, AttributeError) as error:
-        raise ValueError(f"can't load the {kind} {name}: {error}") from error
+def _own_workload(name: str) -> Any:
+    if ":" not in name:
+        raise ValueError(
+            f"there is no workload {name!r}; there are {', '.join(WORKLOADS)}, and your own as module:name"
+        )
+    return load(name, "workload")
 
 
 def run(scenario: Scenario, sink: Sink | None = None) -> Result:

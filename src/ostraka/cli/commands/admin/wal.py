@@ -101,7 +101,8 @@ def _verify(files: DirectoryFiles, identity: Identity) -> None:
 
 
 def _dump(files: DirectoryFiles, identity: Identity, first: int) -> None:
-    decode = record_decoder(ENGINES[read_birth(files).consensus.partition(":")[0]].record)
+    engine = ENGINES.get(read_birth(files).consensus.partition(":")[0])
+    decode = record_decoder(engine.record if engine else Any)  # Records of a user's engine appear as plain values.
     decode_bucket = record_decoder(BUCKET_RECORDS)
     for contents in read_segments(files, identity):
         print(segment_name(contents.header.number))

@@ -41,7 +41,7 @@ def digest(executed: tuple[bytes, ...]) -> bytes:
 
 
 @dataclass
-class Misfortunes:
+class FaultRates:
     """Probabilities of faults, and maximum delays."""
 
     loss: float = 0.0
@@ -52,7 +52,7 @@ class Misfortunes:
 
 
 @dataclass
-class Member:
+class EngineMember:
     """A node: its disk survives a crash, its process doesn't."""
 
     id: NodeId
@@ -72,7 +72,7 @@ class Member:
     reads: list[tuple[Index, Token, int]] = field(default_factory=list)
 
 
-class Cluster:
+class EngineCluster:
     """Members 1 to `nodes` of one group, spare nodes in no configuration, and their network, disks and clients."""
 
     def __init__(
@@ -80,14 +80,14 @@ class Cluster:
         consensus: Consensus,
         seed: int,
         nodes: int = 3,
-        hasty: Callable[[Cluster], Settings] | None = None,
+        draw_settings: Callable[[EngineCluster], Settings] | None = None,
         spare: int = 0,
     ) -> None:
         self.consensus = consensus
         self.seed = seed
         self.random = Random(seed)
-        self.settings = hasty(self) if hasty else Settings(tail=3, compact_every=2, checkpoint_every=8)
-        self.misfortunes = Misfortunes()
+        self.settings = draw_settings(self) if draw_settings else Settings(tail=3, compact_every=2, checkpoint_every=8)
+        self.faults = FaultRates()
         self.now: Instant = 0
         self.queue: list[tuple[Instant, int, Callable[[], None]]] = []
         self.order = 0
@@ -104,14 +104,14 @@ class Cluster:
         self.acknowledged: set[bytes] = set()
         self.payload: dict[Token, bytes] = {}
         self.floor: dict[Token, int] = {}  # For each read: the number of executed requests that it must see at least.
-        self.invariants = INVARIANTS[consensus.name]()
+        self.invariants: Any = INVARIANTS[consensus.name]() if consensus.name in INVARIANTS else None
         self.requested: dict[Token, Members] = {}
         first = Members(tuple(range(1, nodes + 1)))
         start: State = (genesis(with_keys(first) if consensus.signs else first), ())
         stranger: State = start if consensus.signs else (genesis(Members(())), ())
-        self.members = {n: Member(n, start, durable=start) for n in range(1, nodes + 1)}
+        self.members = {n: EngineMember(n, start, durable=start) for n in range(1, nodes + 1)}
         for n in range(nodes + 1, nodes + spare + 1):
-            self.members[n] = Member(n, stranger, durable=stranger)
+            self.members[n] = EngineMember(n, stranger, durable=stranger)
         self.were = [start[0].members]  # All configurations that were chosen.
         for n in self.members:
             self.start(n)
@@ -151,17 +151,18 @@ class Cluster:
         self.order += 1
         heapq.heappush(self.queue, (self.now + delay, self.order, act))
 
-    def turn(self, member: Member) -> None:
+    def turn(self, member: EngineMember) -> None:
         """Run one step with all events that have arrived."""
         happened, member.inbox = member.inbox, []
         member.turn_at = None
         engine = member.engine
         for effect in engine.step(happened, self.now + member.clock):
             self.carry_out(member, effect)
-        self.invariants.observe(engine)
+        if self.invariants is not None:
+            self.invariants.observe(engine)
         self.wake_later(member)
 
-    def wake_later(self, member: Member) -> None:
+    def wake_later(self, member: EngineMember) -> None:
         engine, life = member.engine, member.life
         deadline = engine.deadline
         if not member.inbox and deadline is None:
@@ -178,19 +179,19 @@ class Cluster:
 
         self.later(when - self.now, act)
 
-    def happens(self, member: Member, life: int, event: events.Event) -> None:
+    def happens(self, member: EngineMember, life: int, event: events.Event) -> None:
         if member.engine is not None and member.life == life:
             member.inbox.append(event)
             self.wake_later(member)
 
     # Effects.
 
-    def carry_out(self, member: Member, effect: Effect) -> None:
+    def carry_out(self, member: EngineMember, effect: Effect) -> None:
         match effect:
             case effects.Save():
                 member.saving.append(effect)
                 life = member.life
-                slowest = self.misfortunes.slowest_save * MILLISECOND
+                slowest = self.faults.slowest_save * MILLISECOND
                 delay = self.random.randint(0, slowest) if slowest else 0
                 self.later(delay, lambda: self.saved(member, life, effect.token))
             case effects.Send():
@@ -234,7 +235,7 @@ class Cluster:
             case _:
                 raise AssertionError(f"{effect} is not expected")
 
-    def saved(self, member: Member, life: int, token: int) -> None:
+    def saved(self, member: EngineMember, life: int, token: int) -> None:
         if member.engine is None or member.life != life or token <= member.now_saved:
             return
         while member.saving and member.saving[0].token <= token:
@@ -248,12 +249,12 @@ class Cluster:
                 member.sends.append(send)
         self.happens(member, life, events.Saved(token))
 
-    def transmit(self, member: Member, send: effects.Send) -> None:
+    def transmit(self, member: EngineMember, send: effects.Send) -> None:
         data = self.encode(send.message)
         for to in send.to:
-            for _ in range(2 if self.random.random() < self.misfortunes.doubling else 1):
-                if self.random.random() >= self.misfortunes.loss:
-                    delay = self.random.randint(0, self.misfortunes.slowest * MILLISECOND)
+            for _ in range(2 if self.random.random() < self.faults.doubling else 1):
+                if self.random.random() >= self.faults.loss:
+                    delay = self.random.randint(0, self.faults.slowest * MILLISECOND)
                     self.later(delay, lambda to=to: self.arrive(member.id, to, data))  # type: ignore[misc]
 
     def arrive(self, sender: NodeId, to: NodeId, data: bytes) -> None:
@@ -261,7 +262,7 @@ class Cluster:
             member = self.members[to]
             self.happens(member, member.life, events.Receive(sender, self.message(data)))
 
-    def apply(self, member: Member, commit: effects.Commit) -> None:
+    def apply(self, member: EngineMember, commit: effects.Commit) -> None:
         meta, executed = member.state
         named = {(name.index, name.batch): name.tokens for name in commit.named}
         for entry in commit.entries:
@@ -289,13 +290,13 @@ class Cluster:
             meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=commit.ledger)
         assert not named, f"named but not in the commit: {named}"
         member.state = (meta, executed)
-        if self.random.random() < self.misfortunes.flush:
+        if self.random.random() < self.faults.flush:
             member.durable = member.state
         assert member.durable is not None
         self.happens(member, member.life, events.Applied(meta.index, member.durable[0].index))
         self.answer_reads(member)
 
-    def answer_reads(self, member: Member) -> None:
+    def answer_reads(self, member: EngineMember) -> None:
         """A read must see all requests that were acknowledged to any client before the read began."""
         waiting, member.reads = member.reads, []
         for index, token, life in waiting:
@@ -308,7 +309,7 @@ class Cluster:
             else:
                 member.reads.append((index, token, life))
 
-    def load(self, member: Member, effect: effects.Load) -> None:
+    def load(self, member: EngineMember, effect: effects.Load) -> None:
         """Read the entries that are on the disk when the read is executed: none, if they were compacted."""
         life = member.life
 
@@ -324,7 +325,7 @@ class Cluster:
 
         self.later(self.random.randint(0, 10) * MILLISECOND, act)
 
-    def fetch(self, member: Member, fetch: effects.FetchSnapshot) -> None:
+    def fetch(self, member: EngineMember, fetch: effects.FetchSnapshot) -> None:
         life, meta = member.life, fetch.meta
 
         def act() -> None:
@@ -337,7 +338,7 @@ class Cluster:
 
         self.later(self.random.randint(0, 30) * MILLISECOND, act)
 
-    def install(self, member: Member, effect: effects.InstallSnapshot) -> None:
+    def install(self, member: EngineMember, effect: effects.InstallSnapshot) -> None:
         life, state = member.life, member.fetched
         assert state is not None and state[0] == effect.meta
 
@@ -350,7 +351,7 @@ class Cluster:
 
         self.later(self.random.randint(0, 10) * MILLISECOND, act)
 
-    def compact(self, member: Member, below: Index) -> None:
+    def compact(self, member: EngineMember, below: Index) -> None:
         """Delete whole segments: all records before the first one at `below` or later. Save the hard state again."""
         if self.random.random() < 0.5:
             keep = next((i for i, record in enumerate(member.disk) if record.mark() >= below), len(member.disk))
@@ -407,7 +408,7 @@ class Cluster:
         self.happens(member, member.life, events.ChangeMembers(token, members, base))
         return token
 
-    def token(self, member: Member) -> Token:
+    def token(self, member: EngineMember) -> Token:
         self.tokens += 1
         self.open[self.tokens] = (member.id, member.life)
         return self.tokens
@@ -429,7 +430,7 @@ class Cluster:
 
     def heal(self) -> None:
         """End all faults, and restart the crashed members."""
-        self.misfortunes = Misfortunes()
+        self.faults = FaultRates()
         self.cut.clear()
         for n, member in self.members.items():
             if member.engine is None:

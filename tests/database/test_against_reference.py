@@ -10,8 +10,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ostraka.database import commands as c
-from ostraka.database import machine, mvcc, txn
+from ostraka.database import mvcc, txn
 from ostraka.database.digest import digest_of
+from ostraka.database.execution import revisions
 from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
 from ostraka.simulation.judges import reference as plain_words
@@ -27,8 +28,8 @@ ALL = {"key": b"\0", "range_end": b"\0"}
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Sweep in small steps, so that most compactions are still in progress at the next command."""
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_ENTRY", 1)
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_COMMAND", 2)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 1)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_COMMAND", 2)
 
 
 def compare(sequence: list[Any]) -> Reference:
@@ -52,10 +53,10 @@ def compare(sequence: list[Any]) -> Reference:
 
 def check_leases(reference: Reference, store: LocalDatabase) -> None:
     for database in (store.database, Database(DictTable(store.table.rows))):
-        listed = database.read(c.ListLeases(), database._table).ids
+        listed = database.read(c.ListLeases(), database._context.table).ids
         assert sorted(listed) == sorted(reference.leases)
         due = [lease for lease, (_, when) in reference.leases.items() if when <= reference.now]
-        found = database.read(c.ListDueLeases(store.now, 99), database._table)
+        found = database.read(c.ListDueLeases(store.now, 99), database._context.table)
         assert (sorted(found.ids), found.more, found.total) == (sorted(due), False, len(listed))
         assert list(found.ids) == list(listed)[: len(due)]
     attached = {(pair.lease, pair.key) for pair in reference.states[reference.revision].values() if pair.lease}

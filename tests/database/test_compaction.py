@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from ostraka.database import commands as c
-from ostraka.database import error_messages, machine, mvcc
+from ostraka.database import error_messages, mvcc
 from ostraka.database.commands import Compact, DeleteRange, Put, Range, Sweep, Txn
 from ostraka.database.digest import digest_of
+from ostraka.database.execution import revisions
 from ostraka.database.machine import Database
 from ostraka.model.requests import Entry, Request
 
@@ -98,7 +99,7 @@ def test_a_new_compaction_during_a_sweep_leaves_no_obsolete_rows(
     """Changes that stayed because they had the compact revision are checked again by the next compaction."""
     put(store, *[b"%d" % number for number in range(9)])
     store.do(DeleteRange(b"0", b"\0"))
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_ENTRY", 7)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 7)
     store.do(Compact(11))
     store.do(Put(b"z"))
     assert len(history(store)) == 4 + 9 + 1, "the sweep has not reached the last four deletions"
@@ -143,8 +144,8 @@ def rows(store: LocalDatabase) -> int:
 @pytest.fixture
 def long(store: LocalDatabase, monkeypatch: pytest.MonkeyPatch) -> LocalDatabase:
     """A key with a hundred versions, and sweeps in steps of ten changes."""
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_ENTRY", 10)
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_COMMAND", 30)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 10)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_COMMAND", 30)
     put(store, *[b"k%d" % (number % 3) for number in range(100)])
     return store
 
@@ -205,7 +206,7 @@ def run(payloads: list[bytes], restarts: bool, digests: int) -> Any:
 
 def test_restarts_and_digests_during_a_sweep_change_no_byte(monkeypatch: pytest.MonkeyPatch) -> None:
     """A sweep's position is in the table. A digest accounts for removed rows, hashed before or not."""
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_ENTRY", 2)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 2)
     said: list[c.Command] = []
     for number in range(120):
         said.append(Put(b"k%d" % (number % 4), b"%d" % number))

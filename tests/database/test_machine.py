@@ -260,6 +260,7 @@ def test_a_member_stops_if_the_cluster_version_is_newer_than_its_own() -> None:
         store.do(c.ClusterVersion(following))
     newer = LocalDatabase(DictTable())
     newer.database.version = following
+    newer.database.load(newer.table)
     newer.do(c.ClusterVersion(following))
     with pytest.raises(NewerFormat):
         Database(newer.table)

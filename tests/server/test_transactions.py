@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database import machine
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
+from ostraka.database.execution import revisions
 from ostraka.errors import NotLeader, OutcomeUnknown
 from ostraka.transport.http2.errors import Status
 
@@ -230,8 +230,8 @@ def test_a_compaction_returns_the_current_revision():
 @pytest.fixture
 def physical(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[Any]]:
     """A compaction whose caller waits until the rows are removed, which takes several steps."""
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_ENTRY", 2)
-    monkeypatch.setattr(machine, "SWEEP_CHANGES_PER_COMMAND", 3)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 2)
+    monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_COMMAND", 3)
     world = filled(*[b"k"] * 20)
     return world, world.call(COMPACT, etcd.CompactionRequest(revision=21, physical=True))
 

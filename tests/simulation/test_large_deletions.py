@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.database import commands as c
-from ostraka.database.machine import Database
+from ostraka.database.execution.context import Context
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.judges import replay
 from ostraka.simulation.judges.judge import Judge
@@ -28,7 +28,7 @@ SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 75
 @pytest.fixture
 def seen(monkeypatch):
     use_small_steps(monkeypatch, rows_per_step=1)
-    monkeypatch.setattr(Database, "_may_hide_keys", lambda self: True)  # Short runs end before version 12.
+    monkeypatch.setattr(Context, "may_hide_keys", lambda self: True)  # Short runs end before version 12.
     counts, last = Counter(), {}
     applied, are_same, check = Judge.applied, replay._are_same_changes, watches.check
 

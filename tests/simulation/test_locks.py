@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from ostraka.consensus.raft import new_entries
-from ostraka.database import commands, lease, machine
+from ostraka.database import commands, lease
+from ostraka.database.execution import leases as lease_commands
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.lock_queue import LockQueue
@@ -126,7 +127,7 @@ def expires_renewed_leases(patch: Patch) -> None:
 
 def renews_without_the_leader(patch: Patch) -> None:
     def ask(renewals: Any, each: int, renewed: Any) -> None:
-        known = renewals._group.machine._leases.get(each)
+        known = renewals._group.machine._context.leases.get(each)
         renewed(each, 1, known.ttl if known is not None else 0, None)
 
     patch.setattr(LeaseRenewals, "renew", ask)
@@ -135,7 +136,7 @@ def renews_without_the_leader(patch: Patch) -> None:
 def acknowledges_lost_renewals(patch: Patch) -> None:
     def failed(renewals: Any, asked: Any, error: Any) -> None:
         for each, waiting in asked.items():
-            known = renewals._group.machine._leases.get(each)
+            known = renewals._group.machine._context.leases.get(each)
             for _, renewed in waiting:
                 renewed(each, 1, known.ttl if known is not None else 0, None)
 
@@ -158,7 +159,7 @@ def forgets_renewals_at_a_restart(patch: Patch) -> None:
 
 
 def keeps_keys_of_expired_leases(patch: Patch) -> None:
-    patch.setattr(machine.Database, "_delete_keys", lambda database, keys: None)
+    patch.setattr(lease_commands, "_delete_keys", lambda context, ended, keys, rest: None)
 
 
 def grants_a_lock_to_everyone(patch: Patch) -> None:

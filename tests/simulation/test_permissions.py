@@ -13,8 +13,8 @@ from collections.abc import Callable
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.database import machine
 from ostraka.database.access import auth
+from ostraka.database.execution import handlers, users
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes
@@ -59,11 +59,11 @@ def test_members_without_users_are_upgraded() -> None:
 
 def checks_when_the_request_arrives(patch: Patch) -> None:
     """A mutant: members trust the check of the member that received the command."""
-    rewrite(patch, machine, "Database._execute_for", "self._auth.command_error(caller, command) or ", "")
+    rewrite(patch, users, "execute_for", "context.auth.command_error(caller, command) or ", "")
 
 
 def accepts_commands_without_a_user(patch: Patch) -> None:
-    rewrite(patch, machine, "Database._choose_handlers", "if self._auth.enabled:", "if False:")
+    rewrite(patch, handlers, "choose", "if context.auth.enabled:", "if False:")
 
 
 def keeps_permissions_of_a_deleted_role(patch: Patch) -> None:

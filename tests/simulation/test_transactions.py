@@ -12,7 +12,8 @@ from collections.abc import Callable
 
 import pytest
 
-from ostraka.database import machine, mvcc, txn
+from ostraka.database import mvcc, txn
+from ostraka.database.execution import keys
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault, Partitions
 from tests.seeds import until_seen
@@ -76,7 +77,7 @@ def compares_after_earlier_operations(patch: Patch) -> None:
 
 
 def uses_a_revision_without_a_change(patch: Patch) -> None:
-    rewrite(patch, machine, "Database._execute_txn", "if changes:", "if True:")
+    rewrite(patch, keys, "execute_txn", "if changes:", "if True:")
 
 
 def reports_more_without_more_keys(patch: Patch) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.database.machine import Database
+from ostraka.database.execution.context import Context
 from ostraka.model.ids import SECOND
 from ostraka.server.tasks import member_lifecycle
 from ostraka.simulation.cluster.world import SeedFailed, World
@@ -42,7 +42,7 @@ def test_members_are_upgraded_one_by_one(record_property: Callable[[str, object]
 def test_a_command_unknown_to_some_members_is_found(monkeypatch: Patch) -> None:
     """A mutant: the leader uses the version of the newest member, and older members do not notice this."""
     rewrite(monkeypatch, member_lifecycle, "MemberLifecycle._raise_cluster_version", "common = min(", "common = max(")
-    monkeypatch.setattr(Database, "_require_supported", lambda self, version: None)
+    monkeypatch.setattr(Context, "require_supported", lambda self, version: None)
     for seed in range(20):
         try:
             World(seed, clients=2, faults=(Upgrades,)).run()

@@ -12,7 +12,8 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from ostraka.database import commands, machine
+from ostraka.database import commands
+from ostraka.database.execution import queries
 from ostraka.database.watches import watch as watching
 from ostraka.database.watches.history import read_page
 from ostraka.database.watches.watch import ChangeBatch, Watcher, Watchers
@@ -90,7 +91,7 @@ def truncates_history_within_a_revision(patch: Patch) -> None:
         page = read_page(table, query, state, pending)
         return replace(page, changes=page.changes[: query.max_changes])
 
-    patch.setattr(machine, "read_page", mutant)
+    patch.setattr(queries, "read_page", mutant)
 
 
 def announces_progress_too_early(patch: Patch) -> None:
@@ -105,7 +106,7 @@ def ignores_a_compaction(patch: Patch) -> None:
     def mutant(table, query, state, pending):
         return read_page(table, query, replace(state, compact_revision=-1), pending)
 
-    patch.setattr(machine, "read_page", mutant)
+    patch.setattr(queries, "read_page", mutant)
 
 
 def skips_unsent_events(patch: Patch) -> None:

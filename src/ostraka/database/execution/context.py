@@ -1,0 +1,95 @@
+"""The state on which commands are executed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from ostraka.database import error_messages, lease
+from ostraka.database.access.auth import AuthState
+from ostraka.database.cluster import keyspaces, members
+from ostraka.database.cluster.alarms import AlarmKind, Alarms
+from ostraka.database.commands import COMMAND_VERSION, RELEASED_VERSIONS, VERSION_12, Command, Done, Failure, Reply
+from ostraka.database.deletions.steps import Deletions
+from ostraka.database.digest import StateDigest, TrackedTable
+from ostraka.database.mirror.steps import MirrorSteps
+from ostraka.database.results import ResultBudget
+from ostraka.database.sessions import Sessions
+from ostraka.database.state import FIRST_REVISION_KEY, STATE_KEY, USES_TRANSACTIONS_KEY, DatabaseState, decode_state
+from ostraka.errors import NewerFormat, unreleased_format
+from ostraka.model.ids import ClusterTime
+from ostraka.model.machine import Application, Change, Table
+
+Handler = Callable[["Context", Any], Reply]
+
+MakeApplication = Callable[[TrackedTable, bool], Application]
+"""Loads an `Application` from this table. The second argument is `byzantine`."""
+
+
+class Context:
+    """The cached state of one table, and the effects of the entry that is being applied to it."""
+
+    def __init__(self, table: Table, version: int, byzantine: bool, make_application: MakeApplication | None) -> None:
+        """`version`: the newest version of the commands that this member knows."""
+        self.version, self.byzantine, self.make_application = version, byzantine, make_application
+        self.table, self.tracked = table, TrackedTable(table)
+        row = table.get(STATE_KEY)
+        self.state = DatabaseState() if row is None else decode_state(row)
+        self.require_supported(self.state.cluster_version)
+        self.first_revision = int(table.get(FIRST_REVISION_KEY) or b"-1")
+        keyspaces.require_released(table)
+        self.sessions, self.digest = Sessions(self.tracked), StateDigest(self.tracked)
+        self.leases, self.auth = lease.Leases(self.tracked), AuthState(self.tracked)
+        self.alarms, self.deletions = Alarms(self.tracked), Deletions(self.tracked)
+        self.auth.visible_rows = partial(getattr, self.deletions, "table")
+        self.mirror = MirrorSteps(self.tracked, self.state, self.leases, self.auth)
+        self.application = None if make_application is None else make_application(self.tracked, byzantine)
+        self.handlers: dict[type[Command], Handler] = {}  # Set by `handlers.choose`.
+        self.client_handlers: dict[type[Command], Handler] = {}  # For commands whose permissions have been checked.
+
+        self.origin = self.submitter = 0  # The members that sent the present batch and command; 0: a client.
+        self.index = self.position = 0  # The present entry, and the position of the present request in it, from 1.
+        self.now: ClusterTime = 0  # The cluster time of the present entry.
+        self.changes: list[Change] = []
+        self.budget = ResultBudget()  # The budget of the present entry.
+        self.members_changed = False  # True if the present entry has changed members or their addresses.
+        self.notices: list[Command] = []
+        self.user = ""  # The user of the current command; "" if it has none.
+
+    def notify(self, command: Command) -> Reply:
+        """Pass a command to the observers of the log."""
+        self.notices.append(command)
+        return Done()
+
+    def is_full(self) -> bool:
+        """True if commands that need disk space are refused: members lack space, or a client has raised NOSPACE."""
+        reported = len(self.state.full_members) > (members.max_faulty(self.table) if self.byzantine else 0)
+        return reported or self.alarms.has(AlarmKind.NOSPACE)
+
+    def alarm_error(self) -> Failure | None:
+        """The error for a command that adds data, if an alarm forbids that."""
+        if self.alarms.has(AlarmKind.CORRUPT):
+            return error_messages.CORRUPT
+        return error_messages.NO_SPACE if self.is_full() else None
+
+    def is_sweeping(self) -> bool:
+        return self.state.sweep_from is not None or bool(self.deletions.pending)
+
+    def may_hide_keys(self) -> bool:
+        """Older members remove all keys at once. So do those of PBFT, whose clients compare complete replies."""
+        return self.state.cluster_version >= VERSION_12 and not self.byzantine
+
+    def has_transactions(self) -> bool:
+        if self.byzantine:  # PBFT clusters stay at version 1.
+            return self.table.get(USES_TRANSACTIONS_KEY) is not None or members.all_know_version_12(self.table)
+        return self.state.cluster_version >= VERSION_12
+
+    def require_supported(self, version: int) -> None:
+        if version > self.version:
+            raise NewerFormat(
+                f"the cluster has gone on to version {version} of its commands, and this version of Ostraka knows "
+                f"{self.version}: start the newer version; nothing was changed"
+            )
+        if 1 < version < COMMAND_VERSION and version not in RELEASED_VERSIONS:
+            raise unreleased_format(f"the cluster has version {version} of its commands")

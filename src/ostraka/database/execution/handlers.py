@@ -1,0 +1,206 @@
+"""The handler of each command. It depends on the alarms, on auth, on the cluster version, and on being a mirror."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, get_args
+
+from ostraka.database import commands, error_messages, txn
+from ostraka.database.access.users import NOBODY
+from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement
+from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, Command, Failure, Reply
+from ostraka.database.execution import cluster, keys, leases, revisions, users
+from ostraka.database.execution.context import Context, Handler
+from ostraka.database.mirror.steps import is_write
+from ostraka.database.state import USES_TRANSACTIONS_KEY
+from ostraka.errors import NewerFormat
+from ostraka.model.ids import NodeId
+
+_SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
+    *get_args(commands.AuthCommand),
+    *(commands.TokenCreate, commands.TokenRenew, commands.TokenExpire, commands.ForUser, commands.ForServer),
+    *(commands.SetAlarm, commands.CompareStates, commands.ReportHash, commands.CreateKeyspace, commands.DeleteKeyspace),
+    *(commands.CreateBucket, commands.DeleteBucket, commands.ChangeRing, commands.SetSessionKey),
+)
+_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (
+    *get_args(commands.PlacementCommand),
+    *(commands.DeleteClosedKeyspace, commands.MirrorStep, commands.RaiseRevision),
+    *(commands.AddNode, commands.UpdateNode, commands.SetNodeState),
+)
+_REFUSED_BY_MIRRORS: Final[tuple[type[Command], ...]] = (
+    commands.ForUser,
+    commands.ForServer,
+    commands.LeaseRenew,
+    commands.Calls,
+)
+"""The commands besides those of clients that a closed mirror refuses if they write."""
+
+
+def choose(context: Context) -> None:
+    """Choose the handler of each command by alarms, auth and version, so that a put need not check these."""
+    full = context.is_full()  # Deletions and compactions are executed even if this is true.
+    clients = context.client_handlers = _client_handlers(full)
+    is_first_version = context.state.cluster_version < VERSION_11
+    clients[commands.InKeyspace] = _refuse_unknown if is_first_version else users.change_permissions_in_keyspace
+    if context.state.cluster_version < VERSION_12 and context.table.get(USES_TRANSACTIONS_KEY) is None:
+        clients |= dict.fromkeys((commands.CommitTransaction, commands.ReserveKeys), _first_transaction)
+    if context.alarms.has(AlarmKind.CORRUPT):
+        clients |= dict.fromkeys(
+            (commands.Put, commands.DeleteRange, commands.Compact, commands.LeaseGrant, commands.LeaseRevoke),
+            _refuse_as_corrupt,
+        )
+        clients[commands.Txn] = _refuse_txn_as_corrupt
+    is_fenced = context.alarms.has(AlarmKind.CORRUPT) and context.state.cluster_version >= VERSION_13
+    if is_fenced:
+        clients |= dict.fromkeys((*get_args(commands.AuthCommand), commands.InKeyspace), _refuse_as_corrupt)
+    context.handlers = _member_handlers(context.byzantine) | clients
+    if context.state.cluster_version >= VERSION_13:
+        context.handlers[commands.ChangeRing] = partial(cluster.notify_if_done, buckets.change_ring_of_active_nodes)
+    if is_fenced:
+        context.handlers |= dict.fromkeys((commands.DeleteBucket, commands.SetReplicas), _refuse_as_corrupt)
+    if full or context.alarms.has(AlarmKind.CORRUPT):
+        context.handlers[commands.Calls] = _refuse_for_space if full else _refuse_as_corrupt
+    if context.auth.enabled:
+        context.handlers |= dict.fromkeys(clients, partial(users.execute_for, NOBODY))
+    if context.mirror.is_closed:
+        for kind in [*clients, *_REFUSED_BY_MIRRORS]:
+            context.handlers[kind] = partial(_execute_unless_write, context.handlers[kind])
+    context.auth.unavailable = None
+    if is_first_version:  # Older members may not know the newer commands.
+        context.handlers |= dict.fromkeys(_SINCE_VERSION_11, _refuse_unknown)
+        context.auth.unavailable = (
+            error_messages.NO_USERS_WITH_PBFT if context.byzantine else error_messages.NO_USERS_YET
+        )
+        if not context.byzantine:  # PBFT clusters stay at version 1.
+            context.handlers[commands.Calls] = _refuse_unknown
+    if context.state.cluster_version < VERSION_12:
+        context.handlers |= dict.fromkeys(_SINCE_VERSION_12, _refuse_unknown)
+    if context.state.cluster_version < VERSION_13:
+        context.handlers[commands.SetForked] = _refuse_unknown
+
+
+def _client_handlers(full: bool) -> dict[type[Command], Handler]:
+    """The handlers of the commands that need permissions if auth is enabled."""
+    return {
+        commands.Put: _refuse_for_space if full else keys.put,
+        commands.DeleteRange: keys.delete_range,
+        commands.Range: keys.read_range,
+        commands.Txn: _refuse_txn_with_puts if full else keys.transact,
+        commands.CommitTransaction: keys.commit,
+        commands.ReserveKeys: keys.reserve,
+        commands.Compact: revisions.compact,
+        commands.MirrorStep: partial(_then_choose, revisions.mirror_step),
+        commands.LeaseGrant: _refuse_for_space if full else leases.grant,
+        commands.LeaseRevoke: leases.revoke,
+        commands.LeaseTimeToLive: leases.time_to_live,
+        **dict.fromkeys(get_args(commands.AuthCommand), users.change_auth),
+        **dict.fromkeys((commands.AuthEnable, commands.AuthDisable), partial(_then_choose, users.change_auth)),
+    }
+
+
+def _member_handlers(byzantine: bool) -> dict[type[Command], Handler]:
+    """The handlers of the commands that only nodes propose."""
+    handlers: dict[type[Command], Handler] = {
+        commands.Publish: cluster.publish,
+        commands.InitialMembers: partial(cluster.change_members, members.set_initial),
+        commands.AddMember: partial(cluster.change_members, members.add),
+        commands.UpdateMember: partial(cluster.change_members, members.update),
+        commands.AddNode: partial(cluster.change_nodes, nodes.add),
+        commands.UpdateNode: partial(cluster.change_nodes, nodes.update),
+        commands.SetNodeState: partial(cluster.change_nodes, nodes.set_state),
+        commands.SetForked: partial(cluster.change_nodes, lineage.set_forked),
+        commands.RegisterSession: users.register_session,
+        commands.ClusterVersion: partial(_then_choose, cluster.cluster_version),
+        commands.MemberVersion: cluster.member_version,
+        commands.Sweep: revisions.sweep_on_demand,
+        commands.RaiseRevision: revisions.raise_revision,
+        commands.LeaseRenew: leases.renew,
+        commands.LeaseExpire: leases.expire,
+        commands.Alarm: partial(_then_choose, cluster.alarm),
+        commands.SetAlarm: partial(_then_choose, cluster.set_alarm),
+        **dict.fromkeys((commands.CompareStates, commands.ReportHash), Context.notify),
+        commands.TokenCreate: users.create_token,
+        commands.TokenRenew: users.renew_tokens,
+        commands.TokenExpire: users.expire_tokens,
+        commands.ForUser: users.execute_for_user,
+        commands.ForServer: users.execute_for_server,
+        commands.CreateKeyspace: partial(cluster.create, keyspaces.create),
+        commands.CreatePlacedKeyspace: partial(cluster.create, keyspaces.create_placed),
+        commands.SetReplicas: partial(cluster.notify_if_done, keyspaces.set_replicas),
+        commands.AddDataGroup: partial(cluster.notify_if_done, keyspaces.add_group),
+        commands.BeginPlacement: partial(cluster.notify_if_done, placement.begin),
+        commands.EndPlacement: partial(cluster.notify_if_done, placement.end),
+        commands.SetFullNodes: partial(cluster.notify_if_done, placement.set_full_nodes),
+        commands.CreateBucket: partial(cluster.create, buckets.create),
+        commands.DeleteBucket: partial(cluster.notify_if_done, buckets.delete),
+        commands.ChangeRing: partial(cluster.notify_if_done, buckets.change_ring),
+        commands.SetSessionKey: partial(cluster.notify_if_done, buckets.set_session_key),
+        **dict.fromkeys((commands.DeleteKeyspace, commands.DeleteClosedKeyspace), cluster.delete_keyspace),
+        commands.Calls: _call_application,
+    }
+    for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if byzantine else ():
+        handlers[kind] = partial(_execute_if_permitted, is_permitted, handlers[kind])
+    return handlers
+
+
+def _then_choose(execute: Handler, context: Context, command: Command) -> Reply:
+    """Execute a command that changes the choice of handlers."""
+    reply = execute(context, command)
+    choose(context)
+    return reply
+
+
+def _first_transaction(context: Context, command: Command) -> Reply:
+    """Refuse a commit or a reservation as older members do, while there are any."""
+    if not context.has_transactions():
+        return error_messages.UNKNOWN_COMMAND
+    context.tracked.put(USES_TRANSACTIONS_KEY, b"")
+    choose(context)
+    return context.client_handlers[type(command)](context, command)
+
+
+def _call_application(context: Context, command: commands.Calls) -> Reply:
+    """Execute calls of replicated objects. Raises NewerFormat if this member's program lacks them."""
+    try:
+        if context.application is None:
+            raise NewerFormat(
+                "another member calls replicated objects, and this one has none: start it in the same program as "
+                "the others, with ostraka.Node; nothing was changed"
+            )
+        return commands.CallsDone(context.application.execute(command.payload))
+    except NewerFormat:
+        if context.byzantine:  # A faulty member or client may have sent it, so it must not stop the others.
+            return error_messages.UNKNOWN_COMMAND
+        raise
+
+
+def _execute_if_permitted(
+    is_permitted: Callable[[Any, NodeId], bool], execute: Handler, context: Context, command: Any
+) -> Reply:
+    """Execute a command about a member if its submitter is permitted to. Used with PBFT, where members may lie."""
+    if context.submitter and is_permitted(command, context.submitter):
+        return execute(context, command)
+    return error_messages.NOT_THE_MEMBER_ITSELF
+
+
+def _execute_unless_write(execute: Handler, context: Context, command: Command) -> Reply:
+    return context.mirror.write_refusal if is_write(command) else execute(context, command)
+
+
+def _refusing(failure: Failure) -> Handler:
+    return lambda context, command: failure
+
+
+_refuse_unknown: Final = _refusing(error_messages.UNKNOWN_COMMAND)
+_refuse_for_space: Final = _refusing(error_messages.NO_SPACE)
+_refuse_as_corrupt: Final = _refusing(error_messages.CORRUPT)
+
+
+def _refuse_txn_with_puts(context: Context, command: commands.Txn) -> Reply:
+    return error_messages.NO_SPACE if txn.has_puts(command) else keys.transact(context, command)
+
+
+def _refuse_txn_as_corrupt(context: Context, command: commands.Txn) -> Reply:
+    return keys.transact(context, command) if txn.is_read_only(command) else error_messages.CORRUPT

@@ -1,0 +1,99 @@
+"""Commands that grant, renew and end leases."""
+
+from __future__ import annotations
+
+from ostraka.database import commands, error_messages, lease, mvcc, results
+from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.commands import DeleteRange, Failure, LeaseId, LeaseTimeLeft, Reply
+from ostraka.database.execution.context import Context
+from ostraka.database.results import Cost
+from ostraka.model.ids import SECOND
+from ostraka.model.machine import Change
+
+
+def grant(context: Context, command: commands.LeaseGrant) -> Reply:
+    granted = context.leases.grant(command.id, command.ttl, context.now)
+    return granted if isinstance(granted, Failure) else commands.LeaseGranted(context.state.revision, granted.ttl)
+
+
+def revoke(context: Context, command: commands.LeaseRevoke) -> Reply:
+    if context.leases.get(command.id) is None:
+        return error_messages.LEASE_NOT_FOUND
+    keys, rest, cost = _first_keys_of(context, command.id)
+    if isinstance(refused := context.budget.admit(cost), Failure):
+        return refused
+    _delete_keys(context, command.id, keys, rest)
+    context.leases.remove(command.id)
+    return commands.LeaseRevoked(context.state.revision)
+
+
+def expire(context: Context, command: commands.LeaseExpire) -> Reply:
+    """End leases that are due. That can't be refused, so too many long keys are deleted in several entries."""
+    expired = []
+    for each in () if context.alarms.has(AlarmKind.CORRUPT) else command.ids:
+        if not context.leases.is_due(each, context.now):
+            continue
+        keys, rest, cost = _first_keys_of(context, each)
+        is_complete = cost.refusal is None
+        cost.deleted_bytes = min(cost.deleted_bytes, results.MAX_DELETED_BYTES)
+        if isinstance(context.budget.admit(cost), Failure):
+            break
+        _delete_keys(context, each, keys, rest)
+        if not is_complete:
+            context.leases.begin_expiry(each)
+            break
+        context.leases.remove(each)
+        expired.append(each)
+    return commands.LeaseExpired(context.state.revision, tuple(expired))
+
+
+def _first_keys_of(context: Context, ended: LeaseId) -> tuple[list[bytes], bytes, Cost]:
+    """The keys of a lease to remove at once, the first key to hide or b"", and the cost.
+
+    The keys end with the first that exceeds the limit of a deletion.
+    """
+    keys: list[bytes] = []
+    table, cost = context.deletions.table, Cost(context.budget.strict)
+    left = context.deletions.limit(len(context.changes)) if context.may_hide_keys() else mvcc.UNLIMITED_ROWS
+    for key in lease.attached_keys(table, ended):
+        if left <= 0:
+            return keys, key, cost
+        keys.append(key)
+        left -= mvcc.row_cost(table.get(b"c" + key) or b"")
+        if not cost.count_deletion(key):
+            break
+    return keys, b"", cost
+
+
+def _delete_keys(context: Context, ended: LeaseId, keys: list[bytes], rest: bytes) -> None:
+    """Delete keys of a lease in one revision: see `_first_keys_of`."""
+    state = context.state
+    state.revision += bool(keys)
+    changes: list[Change] = []
+    for key in keys:
+        mvcc.delete_into(changes, context.deletions.table, DeleteRange(key), state.revision)
+    assert len(changes) == len(keys), "a key is attached to a lease, and does not exist"
+    if rest:
+        context.deletions.hide_lease(rest, ended, state.revision)
+    context.changes += changes
+
+
+def renew(context: Context, command: commands.LeaseRenew) -> Reply:
+    renew, now = context.leases.renew, context.now
+    return commands.LeaseRenewed(context.state.revision, tuple([renew(each, now) for each in command.ids]))
+
+
+def time_to_live(context: Context, command: commands.LeaseTimeToLive) -> Reply:
+    known = context.leases.get(command.id)
+    if known is None:
+        return LeaseTimeLeft(context.state.revision, -1)
+    keys, cost = [], Cost(context.budget.strict)
+    for key in lease.attached_keys(context.deletions.table, command.id) if command.keys else iter(()):
+        keys.append(key)
+        cost.result_bytes += results.PAIR_BYTES + len(key)
+        if cost.refusal is not None:
+            break
+    if (admitted := context.budget.admit(cost)) is not True:
+        return admitted or error_messages.RESULTS_OMITTED
+    remaining = known.ttl if known.deadline == lease.HELD else max(known.deadline - context.now, 0) // SECOND
+    return LeaseTimeLeft(context.state.revision, remaining, known.ttl, tuple(keys))

@@ -1,0 +1,121 @@
+"""Queries: reads of the applied state, which don't pass through the log."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ostraka.database import commands, compaction, lease, mvcc, txn
+from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
+from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.cluster.catalog import TakeWrittenKeys
+from ostraka.database.commands import VERSION_12, CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
+from ostraka.database.execution import keys
+from ostraka.database.execution.context import Context
+from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
+from ostraka.database.results import ResultBudget
+from ostraka.database.state import RESTORED_KEY
+from ostraka.database.watches.history import read_page
+from ostraka.model.machine import Table
+
+
+def answer(context: Context, query: Any) -> Any:
+    """Answer a query from the applied state: a `Range`, a read-only `Txn`, or one of the queries in `commands`.
+
+    `Range` and `Txn` may return a `Failure`.
+    """
+    table = context.table
+    match query:
+        case ReadCurrent():
+            return context.state.revision, mvcc.rows_of(context.deletions.table, query.keys)
+        case CheckSize():
+            return _size_error(context, query)
+        case Range():
+            return mvcc.read(context.deletions.table, query, context.state.revision, context.state.compact_revision)
+        case Txn() if txn.is_read_only(query):
+            return keys.execute_txn(context, query, ResultBudget())
+        case ReadHistory():
+            return read_page(table, query, context.state, context.deletions.pending)
+        case commands.ListDeletions():
+            return context.deletions.pending
+        case commands.Deleting():
+            return context.deletions.completed(query)
+        case TakeWrittenKeys():
+            written, context.tracked.written = context.tracked.written, set()
+            return written
+        case ReadStatus():
+            return _status(context)
+        case ReadMirror():
+            return context.mirror.state
+        case ReadCoverage():
+            return context.mirror.coverage()
+        case ReadAuth():
+            return context.auth
+        case commands.ReadLastCompaction():
+            return compaction.last_compaction(table) or commands.LastCompaction(context.state.compact_revision)
+        case commands.HasTransactions():
+            return context.has_transactions()
+        case commands.AwaitsRevision():
+            return table.get(RESTORED_KEY) is not None
+        case commands.ReadApplication():
+            return context.application
+        case commands.ListLeases():
+            return commands.LeaseList(context.state.revision, context.leases.by_deadline())
+        case lease.CountLeases():
+            leases = context.leases
+            return lease.LeaseCounts(len(leases), leases.granted, leases.renewed, leases.revoked)
+        case commands.ListDueLeases():
+            return _due_leases(context, query)
+        case _:
+            return _read_catalog(query, table)
+
+
+def _status(context: Context) -> commands.DatabaseStatus:
+    state = context.state
+    return commands.DatabaseStatus(
+        state.revision,
+        state.compact_revision,
+        state.cluster_version,
+        context.is_sweeping(),
+        state.full_members,
+        context.is_full(),
+        tuple(sorted({*context.alarms.raised, *((AlarmKind.NOSPACE, each) for each in state.full_members)})),
+    )
+
+
+def _due_leases(context: Context, query: commands.ListDueLeases) -> commands.DueLeaseList:
+    if context.alarms.has(AlarmKind.CORRUPT):  # Then no lease ends.
+        return commands.DueLeaseList((), False, len(context.leases))
+    return commands.DueLeaseList(*context.leases.due(query.now, query.limit), len(context.leases))
+
+
+def _size_error(context: Context, query: CheckSize) -> Failure | None:
+    state = context.state
+    if state.cluster_version >= VERSION_12:
+        return None
+    if query.client and not context.sessions.is_new(query.client, query.number):
+        return None
+    return txn.size_error(context.table, query.txn, state.revision, state.compact_revision)
+
+
+def _read_catalog(query: Any, table: Table) -> Any:
+    """Answer a query about members, nodes, keyspaces or buckets."""
+    match query:
+        case commands.ListMembers():
+            return members.known_members(table)
+        case commands.ListNodes():
+            return nodes.known(table)
+        case commands.FindNode():
+            return nodes.find(table, query.id)
+        case commands.ListKeyspaces():
+            return keyspaces.known(table)
+        case commands.ListPlacements():
+            return placement.known(table)
+        case commands.ReadFirstRevision():
+            return keyspaces.first_revision(table, query.name)
+        case commands.ListDeletedGroups():
+            return keyspaces.deleted_groups(table)
+        case commands.ListBuckets():
+            return buckets.known(table)
+        case _:
+            raise TypeError(f"not a query of the database: {query!r}")

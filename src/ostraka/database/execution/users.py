@@ -1,0 +1,63 @@
+"""Commands about callers: their permissions, tokens and sessions."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.database import commands
+from ostraka.database.access.users import Caller
+from ostraka.database.cluster import keyspaces
+from ostraka.database.commands import AuthCommand, ClientCommand, Done, Failure, ForServer, ForUser, Reply
+from ostraka.database.execution.context import Context
+
+# Compiled code reads a constant of its own module much faster than an imported name.
+_Caller: Final = Caller
+
+
+def execute_for_user(context: Context, command: ForUser) -> Reply:
+    context.user = user = command.user
+    return execute_for(_Caller(user, command.auth_revision), context, command.command)
+
+
+def execute_for_server(context: Context, command: ForServer) -> Reply:
+    return context.client_handlers[type(command.command)](context, command.command)
+
+
+def execute_for(caller: Caller, context: Context, command: ClientCommand) -> Reply:
+    """Execute a command if the caller has all permissions that it needs now."""
+    return context.auth.command_error(caller, command) or context.client_handlers[type(command)](context, command)
+
+
+def change_auth(context: Context, command: AuthCommand) -> Reply:
+    return context.auth.execute(command) or _auth_changed(context, command)
+
+
+def _auth_changed(context: Context, command: AuthCommand) -> Reply:
+    context.notices.append(command)
+    return commands.AuthDone(context.state.revision)
+
+
+def change_permissions_in_keyspace(context: Context, command: commands.InKeyspace) -> Reply:
+    if not keyspaces.exists(context.table, command.keyspace):
+        return keyspaces.unknown(command.keyspace)
+    return context.auth.execute_in(command.keyspace, command.command) or _auth_changed(context, command.command)
+
+
+def create_token(context: Context, command: commands.TokenCreate) -> Reply:
+    refused = context.auth.create_token(command, context.index, context.now)
+    return refused or commands.TokenCreated(context.state.revision, context.index)
+
+
+def renew_tokens(context: Context, command: commands.TokenRenew) -> Reply:
+    context.auth.tokens.renew(command.digests, context.now)
+    return Done()
+
+
+def expire_tokens(context: Context, command: commands.TokenExpire) -> Reply:
+    context.auth.tokens.expire(command.digests, context.now)
+    return Done()
+
+
+def register_session(context: Context, command: commands.RegisterSession) -> Reply:
+    client = context.sessions.begin(command.nonce, context.index, context.position)
+    return client if isinstance(client, Failure) else commands.SessionBegun(client)

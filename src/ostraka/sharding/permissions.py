@@ -39,7 +39,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Ask, Propose, ReadIndex, Step, Together, Wait, Work
-from ostraka.sharding.writes.tickets import Ticket
+from ostraka.sharding.tickets import Ticket
 
 T = TypeVar("T")
 

@@ -38,7 +38,7 @@ from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
-from ostraka.sharding.writes.tickets import Ticket
+from ostraka.sharding.tickets import Ticket
 
 MAX_BATCH_TICKETS: Final = 256
 MAX_BATCH_BYTES: Final = 256 << 10

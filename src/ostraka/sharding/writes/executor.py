@@ -58,9 +58,9 @@ from ostraka.sharding.reads import (
 )
 from ostraka.sharding.routing import owner_of_all, parts_of
 from ostraka.sharding.steps import Ask, Pause, Work
+from ostraka.sharding.tickets import expected_response, ticket_of_command
 from ostraka.sharding.writes.attempts import Attempts, prepares, with_room_for
 from ostraka.sharding.writes.evaluation import Evaluation
-from ostraka.sharding.writes.tickets import expected_response, ticket_of_command
 
 BATCH_ATTEMPTS: Final = 3
 """The number of batches that a command without comparisons tries before it runs alone."""

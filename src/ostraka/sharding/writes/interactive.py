@@ -58,8 +58,8 @@ from ostraka.sharding.reads import (
 )
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Work
+from ostraka.sharding.tickets import ticket_of_commit
 from ostraka.sharding.writes.attempts import Attempts, prepares, with_room_for
-from ostraka.sharding.writes.tickets import ticket_of_commit
 
 
 class Committed(NamedTuple):

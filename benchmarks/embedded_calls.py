@@ -29,7 +29,7 @@ from versus.main import bench_directory, positive_int
 from versus.usage import cpu_us, describe_machine
 
 import ostraka
-from ostraka.server.process.server import SWITCH_INTERVAL, loop_factory
+from ostraka.server.process.main import SWITCH_INTERVAL, loop_factory
 
 NAMES = ("a", "b", "c")
 START_SECONDS = 3.0

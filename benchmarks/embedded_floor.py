@@ -31,7 +31,7 @@ from pysyncobj_put import VALUE
 from versus.driver import KEYS
 from versus.main import positive_int
 
-from ostraka.server.process.server import loop_factory
+from ostraka.server.process.main import loop_factory
 
 LOG = 16 << 20  # Size of the log in bytes. It is filled first, because overwriting a file syncs faster than appending.
 

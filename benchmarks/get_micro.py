@@ -19,7 +19,8 @@ from http2_micro import block
 from ostraka.api import etcd
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.server import Server, tune_garbage_collector
+from ostraka.server.process.main import tune_garbage_collector
+from ostraka.server.process.server import Server
 from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f
 from ostraka.transport.http2.headers import metadata_block

@@ -31,7 +31,8 @@ from ostraka.cli.serve.command import configure
 from ostraka.database.commands import Put, encode
 from ostraka.errors import OstrakaError
 from ostraka.model.requests import Request
-from ostraka.server.process.server import SWITCH_INTERVAL, Server, loop_factory, tune_garbage_collector
+from ostraka.server.process.main import SWITCH_INTERVAL, loop_factory, tune_garbage_collector
+from ostraka.server.process.server import Server
 
 VALUE = "v" * VALUE_BYTES
 

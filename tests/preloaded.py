@@ -24,7 +24,7 @@ from importlib import import_module
 
 MODULES = (
     "ostraka.cli.serve.command",
-    "ostraka.server.process.server",
+    "ostraka.server.process.main",
     "ostraka.server.connections.http",
     "ostraka.dashboard.application",
     "uvloop",

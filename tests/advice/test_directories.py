@@ -10,7 +10,7 @@ import pytest
 
 from ostraka.harness.cluster import free_ports
 from ostraka.node.flush_policy import FlushPolicy
-from ostraka.server.process import server
+from ostraka.server.process import platform
 from tests.server.machines import Machines, add_member, keyspace_on, ostraka, until
 from tests.server.test_listener import in_loop
 
@@ -57,7 +57,7 @@ async def test_a_removed_process_is_deleted_and_joins_again(tmp_path, caplog):
 
 @in_loop
 async def test_a_log_in_two_directories_loses_no_part(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(server, "staggered_policy", lambda chance: FlushPolicy(segment_size=16 << 10))
+    monkeypatch.setattr(platform, "staggered_policy", lambda chance: FlushPolicy(segment_size=16 << 10))
     async with Machines(tmp_path) as machines:
         other = machines.new("other", f"--wal-dir={tmp_path / 'taken'}")
         await other.start()

@@ -13,7 +13,7 @@ from ostraka.cli.__main__ import main
 from ostraka.database.rows import deferred
 from ostraka.model.ids import MILLISECOND
 from ostraka.node import flush_policy
-from ostraka.server.process import server
+from ostraka.server.process import main as program
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
 from ostraka.storage.table import rocks_store
@@ -52,7 +52,7 @@ def leave_out(skipped: str) -> None:
 
 def shrink(compacts: bool) -> None:
     """Make log segments small, and if `compacts` also keep few entries in the log."""
-    serve: Any = server.serve
+    serve: Any = program.serve
     often = {"flush_interval": 50 * MILLISECOND, "check_interval": 20 * MILLISECOND} if compacts else {}
     patched: Any = flush_policy
     patched.FlushPolicy = partial(flush_policy.FlushPolicy, segment_size=SEGMENT_SIZE, **often)
@@ -63,7 +63,7 @@ def shrink(compacts: bool) -> None:
             settings = msgspec.structs.replace(settings, tail=5, compact_every=5, checkpoint_every=5)
         return serve(msgspec.structs.replace(config, settings=settings), *arguments)
 
-    patched = server
+    patched = program
     patched.serve = serve_small
 
 

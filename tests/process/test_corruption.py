@@ -10,9 +10,9 @@ from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import Cluster, MemberProcess
-from ostraka.server.process.server import TABLE_DIRECTORY
 from ostraka.storage.table.damage import ASIDE
 from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.conftest import CONSENSUS
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import status, until

@@ -82,6 +82,6 @@ async def test_the_flag_reaches_the_server(tmp_path):
     whitelist = configure(["--host-whitelist", "a.example, b.example"], {})[0].host_whitelist
     async with Run(configuration(tmp_path, host_whitelist=whitelist)) as run:
         await run.server.serves_clients.wait()
-        port = Port(None, run.server.listener, run.server._client_sockets[0].getsockname())
+        port = Port(None, run.server.listener, run.server.ports.clients[0].getsockname())
         assert [await status_of(port, STATUS, host) for host in ("b.example", "c.example")] == [200, 403]
         await port.disconnect()

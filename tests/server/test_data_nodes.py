@@ -100,7 +100,7 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
             assert {each.name: each.zone for each in node.group.query(c.ListNodes())} == {"m": "west", "d": "east"}
     monkeypatch.setattr(calls, "FIRST_RETRY_PAUSE", TEST_TIMEOUT)  # A retry near the deadline has an unknown outcome.
     async with running(own) as node, AsyncClient(node.url, timeout=WHILE_STARTING) as client:
-        assert node.keyspaces.get("orders")
+        assert node.member.keyspaces.get("orders")
         with pytest.raises(errors.NotExecuted):
             await call(client, PUT, key=b"k")
 

@@ -70,7 +70,7 @@ async def outdate_a_copy(machines):
     copy(member, "older2")
     await member.start()
     node = await machines.join("d", member)
-    await until(lambda: node.id in member.server.buckets.known().ring.holders)
+    await until(lambda: node.id in member.server.node.buckets.known().ring.holders)
     await member.command("node", "drain", member.name)
     await member.put("latest", keyspace="orders")
     await member.command("bucket", "add", "cart", "alice", "pear")

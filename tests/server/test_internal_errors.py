@@ -67,7 +67,7 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
     async with Run(configuration(tmp_path, bcrypt_cost=4)) as run:
         await run.server.serves_clients.wait()
         member = run.server.member
-        port = Port(None, run.server.listener, run.server._client_sockets[0].getsockname())
+        port = Port(None, run.server.listener, run.server.ports.clients[0].getsockname())
         client = await port.grpc()
 
         async def status_of(path, fields, metadata):
@@ -104,7 +104,7 @@ async def test_an_error_in_apply_stops_the_member(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.server.serves_clients.wait()
         run.server.group.machine._context.handlers.clear()
-        port = Port(None, run.server.listener, run.server._client_sockets[0].getsockname())
+        port = Port(None, run.server.listener, run.server.ports.clients[0].getsockname())
         (await port.grpc()).send(PUT, etcd.PutRequest(**KEY))
         assert "a fault of this program: KeyError" in await run.reason()
         await port.disconnect()

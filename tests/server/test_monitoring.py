@@ -96,7 +96,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
         run.server.host.metrics.snapshots_installed += 1
         for action in ("ACTIVATE", "DEACTIVATE"):
             await client.call("/etcdserverpb.Maintenance/Alarm", etcd.AlarmRequest(action=action, alarm="CORRUPT"))
-            run.server._monitor.check()
+            run.server.node.monitor.check()
     async with Run(config) as run:
         await run.server.serves_clients.wait()
         kept = [each.text for each in run.server.member.records.events()]
@@ -115,7 +115,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
 
 
 async def check_measurements(server, config):
-    server._monitor._ranges.take_loads = lambda seconds: []  # It would reset the counts.
+    server.node.monitor._ranges.take_loads = lambda seconds: []  # It would reset the counts.
     ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness)
     async with AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING, keyspace="k") as client:
         await client.get("a")
@@ -131,12 +131,12 @@ async def check_measurements(server, config):
 async def test_an_idle_member_logs_nothing(tmp_path, caplog):
     async with Run(configuration(tmp_path)) as run:
         await run.server.serves_clients.wait()
-        run.server._monitor.check()
+        run.server.node.monitor.check()
         caplog.set_level(logging.INFO)
         caplog.clear()
         for _ in range(20):
-            run.server._monitor.check()
-            run.server._monitor._report()
+            run.server.node.monitor.check()
+            run.server.node.monitor._report()
         assert not caplog.messages
 
 

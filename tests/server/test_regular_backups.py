@@ -15,6 +15,7 @@ from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.node.timeline import Timeline
 from ostraka.server.tasks import regular_backups
+from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.regular_backups import RegularBackups
 from tests.server.scripted import ScriptedHost
 
@@ -60,7 +61,9 @@ def world(monkeypatch):
     group = SimpleNamespace(read_index=lambda ready: ready(None), query=lambda query: found.mirror)
     found.member = SimpleNamespace(id=1, host=host, group=group, keyspaces=keyspaces, buckets=None)
     found.member.fence, found.member.request_timeout = SimpleNamespace(alarms=()), 7 * SECOND
-    found.backups = RegularBackups(found.member, config)
+    found.backups = BackupSchedule(
+        found.member, settings.interval, time.time_ns, RegularBackups(found.member, config).save
+    )
     return found
 
 

@@ -22,17 +22,14 @@ from ostraka.database.commands import ListMembers, MemberInfo, Publish, encode
 from ostraka.errors import ConfigurationError, StorageError, WrongIdentity
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
+from ostraka.server.process import main
 from ostraka.server.process import server as server_module
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.server import (
-    TABLE_DIRECTORY,
-    Server,
-    connections_allowed,
-    directory_size,
-    full_disk_advice,
-    raise_file_limit,
-)
+from ostraka.server.process.platform import directory_size
+from ostraka.server.process.resources import connections_allowed, raise_file_limit
+from ostraka.server.process.server import Server, full_disk_advice
+from ostraka.storage.table.table import TABLE_DIRECTORY
 from ostraka.transport import wire
 from ostraka.transport.http2.client import Outcome
 from tests.storage.test_table_on_disk import few_files, write_many_files
@@ -109,8 +106,8 @@ async def test_a_failed_disk_stops_the_process_with_the_cause(tmp_path):
 @in_loop
 async def test_a_member_that_may_not_read_its_files_names_the_next_step(tmp_path, monkeypatch, caplog, error):
     """The error is simulated, because the tests may run as root, who may read all files."""
-    monkeypatch.setattr(server_module, "Server", Mock(side_effect=error))
-    assert await server_module._serve(configuration(tmp_path), None) == 1
+    monkeypatch.setattr(main, "Server", Mock(side_effect=error))
+    assert await main._serve(configuration(tmp_path), None) == 1
     assert (
         f"{error}; nothing is lost: let the user {os.geteuid()} read and write all files in {tmp_path}/data,"
         in caplog.text
@@ -184,7 +181,7 @@ async def test_a_bug_on_the_disk_thread_stops_the_process(tmp_path, monkeypatch)
         def fault() -> None:
             raise KeyError("a file that was never opened")
 
-        run.server.disk.submit(fault, lambda error: None, "wal.batch")
+        run.server.platform.data_disk.submit(fault, lambda error: None, "wal.batch")
         assert "a fault of this program: KeyError: 'a file that was never opened'" in await run.reason()
 
 
@@ -201,11 +198,9 @@ async def test_a_disk_that_is_not_the_registered_one_is_refused(tmp_path):
     async with Run(configuration(tmp_path)) as run:
         await run.published()
         identity = run.server.host.identity
-        ids = (identity.cluster, identity.member, identity.disk)
-        hello = wire.Hello(wire.MAGIC, wire.OLDEST_VERSION, wire.VERSION, *ids, "raft", 0)
-        assert run.server._admit(hello) == ""
-        stranger = msgspec.structs.replace(hello, disk=identity.disk ^ 1)
-        assert "is registered for it" in run.server._admit(stranger)
+        conflict = run.server.host.network.disk_conflict
+        assert conflict(identity.member, identity.disk) == ""
+        assert "is registered for it" in conflict(identity.member, identity.disk ^ 1)
 
 
 @in_loop

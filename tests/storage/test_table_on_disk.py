@@ -20,7 +20,7 @@ import pytest
 import rocksdict
 
 from ostraka.errors import Corruption, NewerFormat, Overloaded, StorageError
-from ostraka.server.process.server import Server
+from ostraka.server.process.platform import ServerPlatform
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table import rocks
 from ostraka.storage.table import rocks_store as module
@@ -98,13 +98,14 @@ def test_a_table_is_replaced_if_the_end_of_its_older_history_is_damaged(tmp_path
     for file in _tables(path):
         file.write_bytes(file.read_bytes().replace(last, bytes(1000)))
     server: Any = SimpleNamespace(
-        config=SimpleNamespace(data_dir=tmp_path, processes=1),
-        loop=SimpleNamespace(call_soon_threadsafe=None),
-        _open_files=1000,
-        _metrics=SimpleNamespace(observe_sync=None),
+        _table=path,
+        _config=SimpleNamespace(data_dir=tmp_path, processes=1),
+        _loop=SimpleNamespace(call_soon_threadsafe=None),
+        open_files=1000,
+        metrics=SimpleNamespace(observe_sync=None),
     )
     log: Any = None  # Is not read, since the other members can fill the table.
-    replaced = Server._open_table(server, disk=log, birth=log, can_refill=True)
+    replaced = ServerPlatform._open_table(server, birth=log, can_refill=True)
     assert (tmp_path / "table.damaged").is_dir() and not list(replaced.table(P).scan(b"", None))
     replaced.close()
 

@@ -228,7 +228,7 @@ def test_a_refusal_by_the_caller_is_sent_to_the_other_member_and_logged_once(cap
 
     async def scene() -> None:
         async with pair() as (one, first, two, second):
-            one.admit = lambda hello: "your disk is another's" if hello.member == 2 else ""
+            one.disk_conflict = lambda node, disk: "your disk is another's" if node == 2 else ""
             for network in (one, two):
                 for link in list(network._links.values()):
                     link.close()

@@ -21,8 +21,9 @@ from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
-from ostraka.server.process import server
+from ostraka.server.process import main as program
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.server import Server
 from ostraka.server.rpc.member import Member
 from ostraka.simulation.tools import trace
 
@@ -104,7 +105,7 @@ class LogWriter:
         self._compare()
 
 
-class RecordedServer(server.Server):
+class RecordedServer(Server):
     """A server with a `LogWriter`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, config: ServerConfig, *others: Any, **named: Any) -> None:
@@ -114,7 +115,7 @@ class RecordedServer(server.Server):
 
 def record_on_request() -> None:
     """Let the member that this process will start write its log when a recording asks for it."""
-    server.Server = RecordedServer  # type: ignore[misc]
+    vars(program)["Server"] = RecordedServer
 
 
 if __name__ == "__main__":

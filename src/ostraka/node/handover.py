@@ -7,22 +7,47 @@ Evidence: tests/node/test_handover.py.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import GroupId, NodeId
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+
+CHECK_INTERVAL: Final[Duration] = 5 * MILLISECOND
 
 
 class Handover:
     """Transfers the leadership of each group that this member leads, also if it becomes the leader again."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, timeout: Duration = 0, linger: Duration = 0) -> None:
+        """`timeout`: the time for all transfers. `linger`: the time for requests that are on their way to this node."""
+        self._deadline: Final = host.clock.now() + timeout
+        self._linger: Final = linger
         self.has_transferred = False  # True once a transfer was begun.
         self._host: Final = host
         self._under_way: Final[set[GroupId]] = set()
+
+    def transfer(self, done: Callable[[], None]) -> None:
+        """Call `done` when this node leads no group, or when the time is over."""
+        clock = self._host.clock
+        if self.proceed() and clock.now() < self._deadline:
+            clock.call_at(clock.now() + CHECK_INTERVAL, partial(self.transfer, done))
+        else:
+            done()
+
+    def finish(self, done: Callable[[], None]) -> None:
+        """Transfer the leaderships that this node has got meanwhile, and refuse late requests. Then call `done`."""
+        host = self._host
+
+        def linger() -> None:
+            host.clock.call_at(
+                host.clock.now() + (self._linger if self.has_transferred and host.connected else 0), done
+            )
+
+        self.transfer(linger)
 
     def proceed(self) -> bool:
         """Begin the necessary transfers. Returns True while one is under way. Call this repeatedly."""

@@ -31,6 +31,7 @@ from ostraka.transport.dialing import dial, is_refusal
 from ostraka.transport.join_query import open_for_client, probe
 from ostraka.transport.keepalive import Keepalive
 from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.peer_network import TellRoster, TunnelOpened
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
@@ -57,22 +58,15 @@ FRAME_HEADER_BYTES: Final = 8
 
 log = logging.getLogger("ostraka.peers")
 
-Admit = Callable[[Hello], str]
-"""Checks a caller's disk. Returns the reason for a refusal if another disk is registered for it, otherwise ""."""
-
-TellRoster = Callable[[Callable[[Roster | None], None]], None]
-"""Calls its argument once with the list of members, or with None if there is no leader."""
-
 
 class TcpNetwork:
-    """The network between members over TCP, on an asyncio loop. Implements `transport.network.Network`."""
+    """The network between members over TCP, on an asyncio loop. Implements `PeerNetwork`."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
         hello: Hello,
         sockets: Sequence[socket.socket],
-        admit: Admit = lambda hello: "",
         call_last: Callable[[Callable[[], None]], object] | None = None,
         credentials: Credentials | None = None,
     ) -> None:
@@ -85,17 +79,15 @@ class TcpNetwork:
         self.also_plain: Collection[socket.socket] = ()  # The TLS sockets that also accept callers without TLS.
         self.loop: Final = loop
         self.hello = msgspec.structs.replace(hello, redials=True)
-        self.admit = admit
+        self.disk_conflict: Callable[[NodeId, int], str] = lambda node, disk: ""
         self.gate: Gate | None = None  # None before this node has a state.
-        # True if a member was removed from the cluster permanently.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
         self.refusals: Refusals = TrustedRefusals()
-        self.data_node_url: Callable[[NodeId], str] = lambda node: ""  # "": that is no data node.
+        self.data_node_url: Callable[[NodeId], str] = lambda node: ""
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
         self.tell_roster: TellRoster = lambda tell: tell(None)
-        self.has_data: Callable[[], bool] = lambda: True  # False while this member has taken no part in a cluster.
-        # True once this member's disk is registered. A peer that knows another one is from another restore of a backup.
+        self.has_data: Callable[[], bool] = lambda: True
         self.has_registered_disk: Callable[[], bool] = lambda: False
         self.upgrades_to_tls = False  # True if members with http:// URLs may have TLS already, or not yet.
         self.members: Mapping[NodeId, str] = {}
@@ -124,7 +116,6 @@ class TcpNetwork:
         self.start(cast(Receiver, self))  # Without an id of a cluster, no link comes up, so nothing is received.
 
     def has_only_tls(self) -> bool:
-        """True if all members are connected by TLS."""
         links = [self._links.get((member, Channel.CONSENSUS)) for member in self.members]
         return all(link is not None and link.has_tls for link in links)
 
@@ -177,6 +168,19 @@ class TcpNetwork:
         """The connected nodes that know `wire.Report`. It came with the same release as `Hello.redials`."""
         return {link.peer for link in self._links.values() if link.channel == Channel.CONSENSUS and link.peer_redials}
 
+    def open_tunnel(
+        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
+    ) -> Callable[[], object]:
+        async def attempt() -> None:
+            try:
+                transport = await self.open_for_client(node, user, address, protocol)
+            except OSError as error:
+                done(error)
+            else:
+                done(transport)
+
+        return self.loop.create_task(attempt()).cancel
+
     async def open_for_client(
         self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol
     ) -> asyncio.Transport:
@@ -204,7 +208,6 @@ class TcpNetwork:
         return url
 
     def round_trip_times(self) -> dict[NodeId, float]:
-        """The round-trip time to each connected member in seconds, if the system can measure it."""
         links = [link for (_, channel), link in sorted(self._links.items()) if channel == Channel.CONSENSUS]
         return {link.peer: seconds for link in links if (seconds := link.round_trip_time()) is not None}
 
@@ -619,7 +622,7 @@ class _Connection(asyncio.Protocol):
         reason = reason or self._check_member(hello)
         if reason:
             return self._refuse(reason)
-        if reason := self.network.admit(hello):
+        if reason := self.network.disk_conflict(hello.member, hello.disk):
             return self._refuse_for_good(hello, reason, removed=False)
         if isinstance(hello, wire.ClientHello):
             return self._pass_to_listener(hello)

@@ -64,13 +64,13 @@ def run(arguments: Sequence[str]) -> int:
         print(f"ostraka serve: {error}", file=sys.stderr)
         return 2
     gc.disable()  # Garbage collection would take a tenth of the start's CPU time. The server enables it afterwards.
-    from ostraka.server.process import server
+    from ostraka.server.process.main import serve
 
     if config.join:
         from ostraka.cli.serve.join import join
 
-        return server.serve(config, warnings, _make_dashboard, partial(join, config, settings))
-    return server.serve(config, warnings, _make_dashboard)
+        return serve(config, warnings, _make_dashboard, partial(join, config, settings))
+    return serve(config, warnings, _make_dashboard)
 
 
 def _versions() -> str:

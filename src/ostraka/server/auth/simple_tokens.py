@@ -10,7 +10,7 @@ leader removes expired tokens (`process.lease_expiry`).
 
 from __future__ import annotations
 
-import secrets
+from random import Random, SystemRandom
 from string import ascii_letters
 from typing import Final
 
@@ -34,11 +34,12 @@ RENEWALS_PER_TTL: Final = 4
 class SimpleTokens:
     """The simple tokens of one member."""
 
-    def __init__(self, host: Host, group: Group, ttl: Duration = 300 * SECOND) -> None:
+    def __init__(self, host: Host, group: Group, ttl: Duration = 300 * SECOND, secrets: Random | None = None) -> None:
         """`ttl`: the lifetime of a token after its last use."""
         self.ttl: Final = ttl
         # The time after a renewal when a token ends. The last use may come just before the next renewal is due.
         self.lifetime: Final[Duration] = ttl + -(-ttl // RENEWALS_PER_TTL // SECOND) * SECOND
+        self._secrets: Final = secrets or SystemRandom()
         self._host: Final = host
         self._group: Final = group
         self._renewed: dict[bytes, Instant] = {}  # Time of this member's last renewal, by the token's digest.
@@ -59,6 +60,10 @@ class SimpleTokens:
                 self._host.clock.call_soon(self._propose)
         return Caller(token.user, state.revision)
 
+    def new_letters(self) -> str:
+        """The random part of a new token. `Host.dice` is not used, since clients see some of its numbers."""
+        return "".join([self._secrets.choice(ascii_letters) for _ in range(LETTERS)])
+
     def created(self, text: str) -> None:
         """Record the creation time of a token, so that its first use needs no renewal."""
         self._renewed[token_digest(text)] = self._host.clock.now()
@@ -75,8 +80,3 @@ class SimpleTokens:
         if self._to_renew:
             self._is_proposing = True
             self._host.clock.call_soon(self._propose)
-
-
-def new_letters() -> str:
-    """The random part of a new token. `Host.dice` is not used, since clients see some of its numbers."""
-    return "".join([secrets.choice(ascii_letters) for _ in range(LETTERS)])

@@ -348,7 +348,6 @@ class Listener:
         self._next_tick = self.loop.time() + TICK_SECONDS
         self._ticker = self.loop.call_at(self._next_tick, self._tick)
         self.traffic.connections = self.connections
-        self.member.expire_calls(moment)
         if self.member.unread.total:
             self._disconnect_stalled_clients()
         self.share_message_memory()

@@ -9,8 +9,9 @@ import sys
 import threading
 
 from ostraka import __version__
-from ostraka.server.process import logs, server
+from ostraka.server.process import logs
 from ostraka.server.process.bootstrap import JoinInfo
+from ostraka.server.process.main import serve
 
 
 def main() -> int:
@@ -28,7 +29,7 @@ def main() -> int:
         assert isinstance(joined, JoinInfo), "the first process has seen that the directory is new"
         return joined
 
-    return server.serve(config, (), make_dashboard, join)
+    return serve(config, (), make_dashboard, join)
 
 
 def _end_with_first_process() -> None:

@@ -24,7 +24,7 @@ from ostraka.translation.refusals import CONNECTION_LOST, NO_LEADER, SERVER_STOP
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.peer_network import PeerNetwork
 
 CHECK_INTERVAL: Final[Duration] = SECOND  # Time between two checks of a connection to a member.
 SILENT_TIMEOUTS = 5  # Election timeouts after which a member that answers no ping counts as lost.
@@ -40,7 +40,7 @@ _METADATA: Final = ("token", "authorization", "hasleader", "ostraka-")  # Beginn
 class Forwarder:
     """The forwarded calls of one data node."""
 
-    def __init__(self, member: Member, network: TcpNetwork, target: Callable[[], NodeId]) -> None:
+    def __init__(self, member: Member, network: PeerNetwork, target: Callable[[], NodeId]) -> None:
         """`target` returns the node that gets new calls."""
         self._member: Final = member
         self._network: Final = network
@@ -110,7 +110,7 @@ class _Upstream(asyncio.Protocol):
     """The connection to a member for one client."""
 
     def __init__(
-        self, member: Member, network: TcpNetwork, target: NodeId, first: ServerCall, on_closed: Callable[[], object]
+        self, member: Member, network: PeerNetwork, target: NodeId, first: ServerCall, on_closed: Callable[[], object]
     ) -> None:
         self._member: Final = member
         self._clock: Final = member.host.clock
@@ -122,15 +122,16 @@ class _Upstream(asyncio.Protocol):
         self.relays: Final[dict[_Relay, None]] = {}
         self.transport: asyncio.Transport | None = None  # None: no byte of a call has left this node.
         self.connection: Final = ClientConnection("member", self._write_later, self._heard)
-        self._opening: Final = network.loop.create_task(self._open(network, first.client_name, first.client_address))
+        self._cancel_opening: Final = network.open_tunnel(
+            target, first.client_name, first.client_address, self, self._opened
+        )
         self._timer = self._clock.call_at(self._heard + CHECK_INTERVAL, self._check)
 
-    async def _open(self, network: TcpNetwork, user: str, address: str) -> None:
-        try:
-            self.transport = await network.open_for_client(self.target, user, address, self)
-        except OSError as error:
-            self.close(str(error))
+    def _opened(self, result: asyncio.Transport | OSError) -> None:
+        if isinstance(result, OSError):
+            self.close(str(result))
         else:
+            self.transport = result
             self._write()
 
     def add(self, relay: _Relay) -> None:
@@ -179,7 +180,7 @@ class _Upstream(asyncio.Protocol):
         if on_closed is not None:
             on_closed()
             self._timer.cancel()
-            self._opening.cancel()
+            self._cancel_opening()
             self.connection.lost(reason)
             if self.transport is not None:
                 self.transport.abort()

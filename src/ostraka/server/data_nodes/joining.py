@@ -26,11 +26,13 @@ from ostraka.transport.urls import endpoint
 JOINING_FILE: Final = "joining"  # Has the id of the disk, until the data directory has an identity.
 
 
-def describe(config: ServerConfig, node: NodeId, disk: int, machine: NodeId = 0) -> Node:
+def describe(
+    config: ServerConfig, node: NodeId, disk: int, machine: NodeId = 0, version: int = COMMAND_VERSION
+) -> Node:
     """The attributes of a node with this configuration. `machine`: 0 if no other node has started it."""
     urls = config.initial_advertise_peer_urls, config.advertise_client_urls
     is_member = not config.is_data_node
-    return Node(node, config.name, *urls, config.zone, machine or node, disk, COMMAND_VERSION, is_member=is_member)
+    return Node(node, config.name, *urls, config.zone, machine or node, disk, version, is_member=is_member)
 
 
 def new_node(config: ServerConfig, machine: NodeId = 0) -> Node:

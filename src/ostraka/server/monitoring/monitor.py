@@ -6,7 +6,6 @@ Evidence: tests/server/test_monitoring.py, tests/process/test_events.py.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -25,7 +24,7 @@ from ostraka.server.monitoring.records import SAMPLE_SECONDS, Report
 from ostraka.server.monitoring.sampling import Sampler
 from ostraka.server.monitoring.status import own_health
 from ostraka.server.rpc.member import Member
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.peer_network import PeerNetwork
 
 MAX_REMOVED: Final = 16  # Removed nodes whose records are kept.
 
@@ -36,12 +35,19 @@ class Monitor:
     """Logs and keeps the events of one node, and takes its samples."""
 
     def __init__(
-        self, member: Member, network: TcpNetwork, file: EventFile, lateness: Histogram, watches: Callable[[], int]
+        self,
+        member: Member,
+        network: PeerNetwork,
+        file: EventFile | None,
+        wall_clock: Callable[[], int],
+        lateness: Histogram,
+        watches: Callable[[], int],
     ) -> None:
         """`lateness`: the delays of the event loop. `watches` returns the number of watches."""
         self._member: Final = member
         self._host: Final = member.host
         self._file: Final = file
+        self._wall_clock: Final = wall_clock
         self._watches: Final = watches
         self._own: Final = member.records.of[member.id]
         self._changes: Final = Changes(member)
@@ -55,7 +61,8 @@ class Monitor:
 
     def start(self, name: str) -> None:
         """Begin to monitor the node with this name."""
-        self._own.add(Report(events=self._file.read()))
+        if self._file is not None:
+            self._own.add(Report(events=self._file.read()))
         self._host.timeline.names[self._member.id] = name
         self._host.timeline.observers.append(self._keep)
         self._host.timeline.record("process", f"{name} has started with Ostraka {__version__}")
@@ -92,10 +99,11 @@ class Monitor:
 
     def _add(self, kind: str, text: str, warning: bool) -> None:
         text = text.encode(errors="backslashreplace").decode()  # The name of a file need not be UTF-8.
-        event = Event(time.time(), kind, text[:MAX_TEXT_LENGTH], warning)
+        event = Event(self._wall_clock() / SECOND, kind, text[:MAX_TEXT_LENGTH], warning)
         self._unsent.append(event)
         self._own.add(Report(events=[event]))
-        self._file.add(event, self._own.events)
+        if self._file is not None:
+            self._file.add(event, self._own.events)
 
     def _tick(self) -> None:
         if not self._host.stopped:
@@ -125,4 +133,4 @@ class Monitor:
             return [], None
         before, self._sampled_at = self._sampled_at, self._host.clock.now()
         seconds = (self._sampled_at - before) / SECOND
-        return [self._sampler.take(time.time(), seconds)], self._ranges.take_loads(seconds)
+        return [self._sampler.take(self._wall_clock() / SECOND, seconds)], self._ranges.take_loads(seconds)

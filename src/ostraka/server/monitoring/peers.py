@@ -17,7 +17,7 @@ from ostraka.model.ids import DEFAULT_GROUP, NodeId
 from ostraka.server.monitoring.records import Report
 from ostraka.server.rpc.member import Member
 from ostraka.transport import wire
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.peer_network import PeerNetwork
 
 MAX_SILENT_TICKS: Final = 4  # Ticks and not seconds, so that a node does not blame others for its own pause.
 
@@ -32,7 +32,7 @@ _decode: Final = msgspec.msgpack.Decoder(Report).decode
 class Peers:
     """The other nodes, as one node sees them."""
 
-    def __init__(self, member: Member, network: TcpNetwork) -> None:
+    def __init__(self, member: Member, network: PeerNetwork) -> None:
         self.links: Final[dict[NodeId, bool]] = {}  # True for those that work. A new link is missing at first.
         self._member: Final = member
         self._network: Final = network
@@ -93,7 +93,7 @@ class Peers:
         health = news.health if member.id in members or news.health is None else replace(news.health, links={})
         usual, brief = _frame(news), _frame(Report(health))
         before, self._losses = self._losses, {}
-        for peer in network.reporting_peers():
+        for peer in sorted(network.reporting_peers()):
             if peer not in members:
                 network.send(peer, brief)
                 continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,8 @@ MIN_CACHE_BYTES: Final = 16 << 20
 MAX_CACHE_BYTES: Final = 1 << 30
 MIN_THREADS: Final = 2  # One for flushes, and one for compactions.
 MAX_THREADS: Final = 6
+MAX_OPEN_FILES: Final = 10_240  # The limit that macOS allows.
+RESERVED_FILES: Final = 640  # Open files for the table (512 at most), the log and the peers.
 
 
 def block_cache_bytes(cgroup: Path = CGROUP) -> int:
@@ -35,3 +38,23 @@ def _read_limit(path: Path) -> list[int]:
         return [int(word) for word in path.read_text().split()]
     except (OSError, ValueError):
         return []
+
+
+def raise_file_limit() -> int:
+    """Raise the limit of open files as far as possible, up to `MAX_OPEN_FILES`. Returns the new limit."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        return wanted
+    return wanted if soft == resource.RLIM_INFINITY else soft
+
+
+def connections_allowed(files: int) -> int:
+    """The most client connections for a limit of open files. The log and the table need the rest."""
+    return files - reserved_files(files)
+
+
+def reserved_files(files: int) -> int:
+    """The open files that are reserved for the table, the log and the peers."""
+    return min(RESERVED_FILES, files // 2)

@@ -22,7 +22,7 @@ from ostraka.database.commands import Command, Failure, Permission, ReadStatus
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
-from ostraka.server.auth.simple_tokens import SimpleTokens, new_letters
+from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, wait_for_version
 from ostraka.server.rpc.member import Member
@@ -181,7 +181,7 @@ class Auth:
             if not tokens.can_sign:
                 raise CallRefused(NO_SIGNING_KEY)
             return tokens.sign(name, revision)
-        letters = new_letters()
+        letters = tokens.new_letters()
         done = yield Propose(commands.TokenCreate(name, token_digest(letters), tokens.lifetime // SECOND, revision))
         if done == error_messages.AUTH_OLD_REVISION:
             return ""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from ostraka.model.ids import MILLISECOND, Duration, NodeId
-from ostraka.node.clock import Clock, Timer
+from ostraka.node.clock import Clock
 from ostraka.simulation.cluster.client_process import DELAY, Service
+from ostraka.transport.peer_network import TunnelOpened
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -23,28 +23,21 @@ class Tunnels:
     """The parts of `TcpNetwork` and of its event loop that `Forwarder` uses, for one process."""
 
     def __init__(self, world: World, node: NodeId, clock: Clock, port_of: Callable[[NodeId], Service | None]) -> None:
-        self.loop: Final = self
         self._world: Final = world
         self._node: Final = node
         self._clock: Final = clock
         self._port_of: Final = port_of
         self._opened: Final[list[Tunnel]] = []
 
-    def create_task(self, opening: Coroutine[Any, Any, None]) -> Timer:
-        """Run a coroutine that waits only for `open_for_client`."""
+    def open_tunnel(
+        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
+    ) -> Callable[[], object]:
+        return self._clock.call_at(self._clock.now() + DELAY, lambda: done(self._open(node, protocol))).cancel
 
-        def resume() -> None:
-            with suppress(StopIteration):
-                opening.send(None)
-
-        resume()
-        return self._clock.call_at(self._clock.now() + DELAY, resume)
-
-    async def open_for_client(self, member: NodeId, user: str, address: str, protocol: asyncio.Protocol) -> Tunnel:
-        await asyncio.sleep(0)
+    def _open(self, member: NodeId, protocol: asyncio.Protocol) -> Tunnel | OSError:
         port = self._port_of(member)
         if port is None or self._world.network.is_cut(self._node, member):
-            raise ConnectionRefusedError(f"n{member} can't be reached")
+            return ConnectionRefusedError(f"n{member} can't be reached")
         self._world.counts["a connection for forwarded calls"] += 1
         self._opened.append(Tunnel(self._world, self._node, member, port, protocol))
         return self._opened[-1]

@@ -1,0 +1,350 @@
+"""The assembly of a node: its groups, services and tasks, and the decisions at its start.
+
+The server, the embedded node, the simulator and the tests all construct this class, and add only I/O. A service or task
+that is built anywhere else never meets the simulator's faults. See docs/decisions/0046.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from ostraka.database.commands import Failure, MemberInfo
+from ostraka.errors import (
+    Corruption,
+    NewerFormat,
+    OstrakaError,
+    Removed,
+    StorageError,
+    WrongIdentity,
+)
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId
+from ostraka.model.requests import Members as Configuration
+from ostraka.node.admission.gate import PeerGate
+from ostraka.node.catalog.directory import CatalogDirectory, Directory
+from ostraka.node.catalog.follower import CatalogFollower
+from ostraka.node.catalog.publisher import CatalogPublisher
+from ostraka.node.catalog.registration import NodeRegistration
+from ostraka.node.clock import Clock
+from ostraka.node.group import Group
+from ostraka.node.handover import Handover
+from ostraka.node.host import Host
+from ostraka.node.keyspaces.buckets import SESSION_KEY_BYTES, Buckets
+from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.node.refusals import SignedRefusals
+from ostraka.server.assembly.platform import Platform
+from ostraka.server.auth.simple_tokens import SimpleTokens
+from ostraka.server.data_nodes.joining import describe
+from ostraka.server.monitoring.monitor import Monitor
+from ostraka.server.process import bootstrap
+from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.counters import Traffic
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.cluster.service import known_members
+from ostraka.server.services.router import router_of
+from ostraka.server.services.watch.service import Watch
+from ostraka.server.tasks.auto_compaction import AutoCompaction
+from ostraka.server.tasks.backup_schedule import BackupSchedule
+from ostraka.server.tasks.corruption_check import CorruptionCheck
+from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
+from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.server.tasks.lease_expiry import LeaseExpiry
+from ostraka.server.tasks.member_lifecycle import (
+    MemberLifecycle,
+    disk_conflict,
+    has_registered_disk,
+    membership_view,
+    was_removed,
+)
+from ostraka.storage.birth_record import Birth
+from ostraka.storage.disk import Disk
+from ostraka.storage.identity import Identity
+from ostraka.storage.table.table import Store
+from ostraka.transport import wire
+from ostraka.transport.http2.server import Router
+from ostraka.transport.peer_network import PeerNetwork
+
+CALL_EXPIRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two checks of the calls' deadlines.
+VOTE_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
+HANDOVER_TIMEOUTS: Final = 2  # Maximum time for the leadership transfers before a stop, in election timeouts.
+
+
+class ServerNode:
+    """A member or a data node, without I/O. Its owner passes the calls of clients to `router`."""
+
+    def __init__(
+        self,
+        config: ServerConfig,
+        identity: Identity,
+        birth: Birth,
+        clock: Clock,
+        disk: Disk,
+        store: Store,
+        network: PeerNetwork,
+        platform: Platform,
+    ) -> None:
+        """Open the groups in the state of the last run; `start` runs them. Raises OstrakaError, OSError."""
+        self.config: Final = config
+        self.on_ready: Final[list[Callable[[], None]]] = []  # Called once the cluster has accepted this node.
+        self.on_failure: Final[list[Callable[[str], None]]] = []  # Called with the reason why the process must end.
+        self.traffic: Final = Traffic(network.traffic, network.round_trip_times)
+        self.lifecycle: MemberLifecycle | None = None  # None on a data node.
+        self._network: Final = network
+        self._platform: Final = platform
+        self._description: Final = describe(config, identity.member, identity.disk, birth.machine, platform.version)
+        self._directory: Directory
+        self.host: Final = Host(
+            identity=identity,
+            clock=clock,
+            disk=disk,
+            store=store,
+            network=network,
+            dice=platform.dice,
+            addresses=bootstrap.initial_addresses(birth),
+            metrics=platform.metrics,
+            upkeep=platform.flush_policy,
+            signer=platform.signer,
+            largest_row=config.max_request_bytes,
+            call_last=platform.call_last,
+            say=platform.say,
+            on_failure=self._failed,
+        )
+        self._closers: Final[list[Callable[[], None]]] = [self.host.stop]
+        try:
+            self._open_groups(birth)
+            self._prepare_handshakes()
+            self._make_services()
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def kind(self) -> str:
+        return "data node" if self.config.is_data_node else "member"
+
+    # Construction.
+
+    def _open_groups(self, birth: Birth) -> None:
+        config, host, platform = self.config, self.host, self._platform
+        consensus, settings = config.engine, config.engine_settings(platform.scale)
+        self._initial_keys = tuple([(node, birth.keys[node]) for node in birth.voters if consensus.signs])
+        machine = partial(platform.make_machine, consensus.signs)
+        if config.is_data_node:
+            with suppress(StorageError):  # The disk may be full. The next start tries again.
+                host.store.use_newest_format()  # Each release with data nodes knows it.
+            group = CatalogFollower(host, machine, settings).group
+        else:
+            founders = Configuration(birth.voters, keys=self._initial_keys)
+            group = host.open_group(DEFAULT_GROUP, consensus, machine, founders, settings)
+        self.group: Group = group
+        self.keyspaces = Keyspaces(host, group, consensus, settings, config.request_timeout())
+        self.keyspaces.placer.reports.repair_after = config.repair_after
+        make_session_key = partial(platform.secrets.randbytes, SESSION_KEY_BYTES)
+        self.buckets = Buckets(host, group, self.keyspaces, platform.wall_clock, make_session_key)
+        if config.is_data_node:
+            self._directory = CatalogDirectory(host, group, host.initial_addresses)
+        else:
+            CatalogPublisher(host, group)
+            urls = config.initial_cluster[config.name]
+            info = MemberInfo(host.identity.member, config.name, urls, config.advertise_client_urls)
+            self.lifecycle = MemberLifecycle(
+                host, group, birth, info, config.settings, platform.version, self._registered
+            )
+            self._directory = self.lifecycle.directory
+        self._registration = NodeRegistration(host, group, self._description)
+
+    def _prepare_handshakes(self) -> None:
+        """Let the network ask the default group's state whom it admits. Raises Removed."""
+        host, group, network = self.host, self.group, self._network
+        network.gate = PeerGate(host, group, self.config.name, self._platform.secrets.getrandbits(63))
+        network.data_node_url, network.tell_roster = self._data_node_url, self._tell_roster
+        network.disk_conflict = partial(disk_conflict, host, group)
+        network.has_data = lambda: self._directory.probation is None
+        network.has_registered_disk = partial(has_registered_disk, host, group)
+        network.was_removed = partial(was_removed, host, group)
+        if group.byzantine:
+            network.refusals = SignedRefusals(group)
+        if self.config.peer_tls_upgrade and self.lifecycle is not None:
+            self.lifecycle.has_only_tls = network.has_only_tls
+        if network.was_removed(host.identity.member):
+            raise self._removed()
+
+    def _data_node_url(self, node: NodeId) -> str:
+        is_known = node in self._directory.data_nodes or (node == self.member.id and self.config.is_data_node)
+        return (is_known and self._directory.address_of(node)) or ""
+
+    def _tell_roster(self, tell: Callable[[wire.Roster | None], None]) -> None:
+        """Send the present list of members to a new member, after a read index."""
+
+        def ready(error: OstrakaError | None) -> None:
+            infos = known_members(self.member) if error is None else None
+            listed = infos and tuple(wire.RosterMember(each.id, each.name, each.peer_urls) for each in infos)
+            if not listed:
+                tell(None)
+                return
+            roster = wire.Roster(listed, self._initial_keys)
+            tell(msgspec.structs.replace(roster, signature=self.group.signer.sign(wire.roster_statement(roster))))
+
+        self.group.read_index(ready)
+
+    def _make_services(self) -> None:
+        config, platform, checks = self.config, self._platform, self.config.corruption_checks
+        self.member: Member = Member(
+            self.host,
+            self.group,
+            self.host.initial_addresses,
+            request_timeout=config.request_timeout(),
+            leader_timeout=3 * config.settings.election_timeout,
+            max_request_bytes=config.max_request_bytes,
+            max_txn_ops=config.max_txn_ops,
+            state_size=platform.state_size,
+            quota=config.quota,
+            max_learners=config.max_learners,
+            checks_additions=config.strict_reconfig_check,
+            keyspaces=self.keyspaces,
+            buckets=self.buckets,
+            start_backup=platform.start_backup,
+            ready=self._has_state() and not checks.at_start,
+            call_last=platform.call_last,
+            pause_after_reads=platform.pause_after_reads,
+        )
+        self._configure_logins()
+        self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
+        self.watch = watch = Watch(self.member, config.watch_progress_interval)
+        self.monitor = Monitor(
+            self.member,
+            self._network,
+            platform.event_file,
+            platform.wall_clock,
+            self.traffic.lateness,
+            lambda: watch.watchers.count,
+        )
+        self.router = router_of(self.member, watch)
+        self.router.on_error = self.member.internal_errors.report
+        if isinstance(self.group.engine, CatalogFollower):
+            self.router = self._forwarding(self.router, self.group.engine)
+
+    def _forwarding(self, router: Router, follower: CatalogFollower) -> Router:
+        """The router of a data node. A member's processes forward to that member, so that its port has one status."""
+        from ostraka.server.data_nodes.forwarding import Forwarder
+
+        def target() -> NodeId:
+            machine = self._description.machine
+            return machine if machine in self.group.meta.members.everyone() else follower.source
+
+        forwarder = Forwarder(self.member, self._network, target)
+        self._closers.append(forwarder.close)
+        return forwarder.router(router, has_own_port=bool(self.config.join))
+
+    def _configure_logins(self) -> None:
+        """Configure tokens and password checks as the flags say. Raises ConfigurationError."""
+        config, access = self.config, self.member.access
+        access.passwords.run, access.passwords.cost = self._platform.run_in_thread, config.bcrypt_cost
+        if config.jwt is None:
+            access.tokens = SimpleTokens(self.host, self.group, config.token_ttl, self._platform.secrets)
+        else:
+            from ostraka.server.auth.jwt_tokens import JwtTokens  # Its libraries are loaded only if they are needed.
+
+            access.tokens = JwtTokens(config.jwt)
+
+    def _has_state(self) -> bool:
+        """True if the state contains this member. Then it may be old, as for serializable reads, but is not empty.
+
+        During log recovery the member refuses calls anyway, until it has all decided entries.
+        """
+        view = membership_view(self.host, self.group)
+        own = self.host.identity.member
+        return self.group.log_damage != "" or (view is not None and own in view.started and not view.awaits_vote(own))
+
+    # The start.
+
+    def start(self) -> None:
+        """Take part in the cluster, and start all tasks. They end when the host stops."""
+        config, member, platform = self.config, self.member, self._platform
+        self.host.start(self._directory)
+        self.monitor.start(config.name)
+        LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
+        DeletionSweeper(self.host, self.group).start()
+        AutoCompaction(member, config.retention).start()
+        self.corruption_check.start()
+        DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale).start()
+        self._expire_calls()
+        if self.lifecycle is None:
+            self._registration.start(self._serve_clients)
+        else:
+            self.lifecycle.start()
+
+    def _expire_calls(self) -> None:
+        if not self.host.stopped:
+            now = self.host.clock.now()
+            self.host.clock.call_at(now + CALL_EXPIRY_INTERVAL, self._expire_calls)
+            self.member.expire_calls(now)
+
+    def _registered(self, refused: Failure | None) -> None:
+        """Serve clients soon, now that this member is registered. Stop if the cluster refuses it."""
+        if refused is not None:
+            self._end(f"the cluster refuses this member: {refused.message}")
+            return
+        if self._platform.make_application is not None and self.lifecycle is not None:
+            self.lifecycle.announce_version()  # Replicated objects need the version of all members.
+        self._registration.start()
+        self._await_vote()
+
+    def _await_vote(self) -> None:
+        """Serve clients once this member votes, unless it is to stay a learner. Until then, it would refuse calls."""
+        view = None if self.host.stopped else membership_view(self.host, self.group)
+        if view is None:
+            return
+        if view.awaits_vote(self.member.id):
+            self.host.clock.call_at(self.host.clock.now() + VOTE_CHECK_INTERVAL, self._await_vote)
+        elif self.config.corruption_checks.at_start:
+            self.corruption_check.check_first(self._serve_clients)
+        else:
+            self._serve_clients()
+
+    def _serve_clients(self) -> None:
+        self.member.begin_serving()
+        self.monitor.check()  # Every change that a client makes from now on is an event.
+        if self.config.backups.directory is not None:
+            save = partial(self._platform.save_backups, self.member)
+            BackupSchedule(self.member, self.config.backups.interval, self._platform.wall_clock, save).start()
+        for ready in self.on_ready:
+            ready()
+
+    # The end.
+
+    def hand_over(self) -> Handover:
+        """Prepare an orderly stop. Call its `transfer` before the clients' port closes, and `finish` afterwards."""
+        return Handover(
+            self.host, HANDOVER_TIMEOUTS * self.config.settings.election_timeout, self.config.settings.heartbeat
+        )
+
+    def close(self) -> None:
+        """Stop without saving anything. The owner closes disk, store and network afterwards."""
+        while self._closers:
+            self._closers.pop()()
+
+    def _failed(self, failure: StorageError) -> None:
+        match failure:
+            case Removed():
+                self._end(str(self._removed()))
+            case WrongIdentity():
+                self._end(f"the other members refuse this one: {failure}")
+            case Corruption() | NewerFormat():
+                self._end(str(failure))
+            case _:
+                self._end(f"the disk failed: {failure}")
+
+    def _end(self, reason: str) -> None:
+        for end in self.on_failure:
+            end(reason)
+
+    def _removed(self) -> Removed:
+        """The error for a removed member, whose data directory is marked as such."""
+        reason = f"{self.kind} {self.host.identity.member:x} ({self.config.name}) was removed from the cluster"
+        self._platform.record_removal(reason)
+        return Removed(f"{reason}: it takes no further part, and {bootstrap.deletion_advice(self.config)}")

@@ -1,0 +1,77 @@
+"""The platform of a node: everything that it needs from its computer, besides clock, disk, store and network."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable
+
+from ostraka.database.commands import COMMAND_VERSION
+from ostraka.database.machine import Database, MakeApplication
+from ostraka.errors import (
+    ConfigurationError,
+    Corruption,
+    StorageError,
+)
+from ostraka.model.ids import Duration
+from ostraka.model.machine import Machine, Table
+from ostraka.node.clock import Clock
+from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.metrics import NodeMetrics
+from ostraka.node.signing import Signer
+from ostraka.server.auth.passwords import RunInThread, run_at_once
+from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.rpc.member import Member
+from ostraka.server.services.cluster.snapshot import StartBackup
+from ostraka.server.tasks.backup_schedule import BackupEnded
+from ostraka.server.tasks.disk_space import Reserves
+
+log = logging.getLogger("ostraka.server")
+
+
+class Platform:
+    """A platform without files, threads and other processes. `ServerPlatform` adds them."""
+
+    def __init__(self, clock: Clock, dice: random.Random) -> None:
+        self.dice = dice  # Clients see some of its numbers.
+        self.secrets = dice  # The source of tokens and keys.
+        self.wall_clock: Callable[[], int] = clock.now  # Nanoseconds since 1970.
+        self.call_last: Callable[[Callable[[], None]], object] = clock.call_soon  # See `LoopClock`.
+        self.pause_after_reads: Callable[[Duration], Duration] | None = None  # See `FairScheduler`.
+        self.run_in_thread: RunInThread = run_at_once
+        self.version = COMMAND_VERSION  # The newest commands that the installed program knows.
+        self.signer: Signer | None = None  # Only for engines that sign.
+        self.make_application: MakeApplication | None = None  # For the objects of a program that embeds the node.
+        self.metrics = NodeMetrics()
+        self.scale = 1.0  # The factor for sizes on a small volume: see `disk_space`.
+        self.flush_policy = FlushPolicy()
+        self.reserves = Reserves()
+        self.event_file: EventFile | None = None
+        self.start_backup: StartBackup | None = None
+
+    def make_machine(self, byzantine: bool, table: Table) -> Machine:
+        """The state machine of the default group."""
+        return Database(table, byzantine, self.make_application)
+
+    def say(self, line: str) -> None:
+        """Warn the operator."""
+        log.warning("%s", line)
+
+    def state_size(self) -> int:
+        """Bytes of the table's files."""
+        return 0
+
+    def free_bytes(self) -> int:
+        """Free bytes for the table and the log, without those that compactions need."""
+        return 1 << 40
+
+    def mark_damaged(self, reason: str) -> StorageError:
+        """Make the next start replace the table. Returns the error to stop with."""
+        return Corruption(reason)
+
+    def record_removal(self, reason: str) -> None:
+        """Prevent further starts of a removed node."""
+
+    def save_backups(self, member: Member, done: BackupEnded) -> None:
+        """Save the regular backups that are due."""
+        raise ConfigurationError("--backup-dir: this node has its data only in memory: leave it out")

@@ -1,0 +1,72 @@
+"""The listening sockets of a server, for the URLs of its flags."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from ostraka.errors import (
+    ConfigurationError,
+)
+from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
+from ostraka.server.connections.wrong_scheme import Only
+from ostraka.server.process.config import ServerConfig
+from ostraka.transport.tls import uses_tls
+from ostraka.transport.urls import endpoint
+
+
+class Ports:
+    """The sockets of one process."""
+
+    def __init__(self, config: ServerConfig, are_shared: bool, closers: list[Callable[[], object]]) -> None:
+        """Bind them. `are_shared`: several processes share the ports for clients. Raises ConfigurationError."""
+        self._are_shared: Final = are_shared
+        self._is_first: Final = config.process == 1
+        self._closers: Final = closers
+        self.with_tls: Final[set[socket.socket]] = set()
+        self.plain: Final[set[socket.socket]] = set()  # A socket with URLs of both kinds is in both sets.
+        self.only: dict[socket.socket, Only] = {}  # The sockets that serve only gRPC, or only HTTP.
+        self.keyspaces: dict[socket.socket, str] = {}  # The sockets for one keyspace, with its name.
+        self.clients = self._listen("--listen-client-urls", config.listen_client_urls)
+        if for_http := self._listen("--listen-client-http-urls", config.listen_client_http_urls):
+            self.only = dict.fromkeys(self.clients, Only.GRPC) | dict.fromkeys(for_http, Only.HTTP)
+            self.clients += for_http
+        for keyspace, urls in config.listen_keyspace_urls.items():
+            self.keyspaces |= dict.fromkeys(self._listen("--listen-keyspace-urls", urls), keyspace)
+        self.metrics = self._listen("--listen-metrics-urls", config.listen_metrics_urls)
+        self.peers = self._listen("--listen-peer-urls", config.listen_peer_urls)
+
+    def _listen(self, flag: str, urls: Sequence[str]) -> list[socket.socket]:
+        """Open one socket for each address of these URLs. Raises ConfigurationError."""
+        sockets: dict[tuple[str, int], socket.socket] = {}
+        for url in sorted(urls, key=lambda url: endpoint(url)[0] not in ALL_ADDRESSES):
+            host, port = endpoint(url)
+            kind = self.with_tls if uses_tls(url) else self.plain
+            everywhere = sockets.get(("", port))
+            if everywhere is not None and host not in ALL_ADDRESSES:
+                if everywhere not in kind:  # Otherwise, a URL for localhost would open all addresses without TLS.
+                    raise ConfigurationError(
+                        f"{flag}: {url} has the port of a URL for all addresses, but another scheme: give both the "
+                        "same host, or different ports"
+                    )
+                continue
+            address = ("" if host in ALL_ADDRESSES else host, port)
+            if address not in sockets:
+                sockets[address] = self._bind(flag, url)
+            kind.add(sockets[address])
+        return list(sockets.values())
+
+    def _bind(self, flag: str, url: str) -> socket.socket:
+        shared = self._are_shared and flag not in ("--listen-peer-urls", "--listen-metrics-urls")
+        try:
+            if shared and self._is_first:
+                bind(*endpoint(url)).close()  # Otherwise this server could share the port of another one.
+            sock = bind(*endpoint(url), shared, listens=self._is_first or not shared)
+        except OSError as error:
+            in_use = error.errno == errno.EADDRINUSE
+            reason = "address already in use by another process" if in_use else error.strerror or error
+            raise ConfigurationError(f"{flag}: can't listen on {url}: {reason}; choose another address") from error
+        self._closers.append(sock.close)
+        return sock

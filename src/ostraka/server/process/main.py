@@ -1,0 +1,152 @@
+"""The main program of a server process: it finds the cluster, runs the server, and chooses the exit code.
+
+The garbage collector ignores all objects that exist at the start, and rarely checks the others, since the hot path
+makes no cycles. The interpreter's switch interval is shortened. Otherwise the thread that has finished an fsync could
+wait up to 5 ms before it can report that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import gc
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Final
+
+from ostraka.errors import (
+    ConfigurationError,
+    OstrakaError,
+    Removed,
+)
+from ostraka.server.process import bootstrap
+from ostraka.server.process.allocator import release_unused_memory
+from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.server import MakeDashboard, Server, full_disk_advice, hello_of
+from ostraka.server.process.systemd import SystemdNotifier
+from ostraka.server.process.version import BUILD_NAME
+from ostraka.server.tasks import disk_space
+from ostraka.storage.identity import FILE as IDENTITY
+
+SWITCH_INTERVAL: Final = 0.0005  # Seconds.
+RESTART_AFTER_FULL_DISK: Final = -1  # In place of an exit code: restart this process once the disk has space.
+RESTART_DELAY: Final = 1.0  # Seconds. A thin volume can be full although its file system has space.
+
+Join = Callable[[], Awaitable[bootstrap.JoinInfo]]
+"""Adds a new data node to its cluster."""
+
+log = logging.getLogger("ostraka.server")
+
+
+def tune_garbage_collector() -> None:
+    """Make garbage collection rare: see the module's docstring."""
+    gc.freeze()
+    gc.set_threshold(5_000, 50, 100)
+    gc.enable()  # `ostraka serve` disables it while it starts.
+
+
+def serve(
+    config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None = None, join: Join | None = None
+) -> int:
+    """Run a member until it stops. Returns the exit code: 0 for an orderly stop or a removal, 1 otherwise."""
+    if not __debug__:
+        sys.stderr.write("ostraka serve: python -O removes checks that keep data safe: run it without -O\n")
+        return 2
+    for warning in warnings:
+        log.warning("%s", warning)
+    sys.setswitchinterval(SWITCH_INTERVAL)
+    with asyncio.Runner(loop_factory=loop_factory()) as runner:
+        code = runner.run(_serve(config, make_dashboard, join))
+    if code == RESTART_AFTER_FULL_DISK and config.process == 1:  # The first process restarts the others.
+        time.sleep(RESTART_DELAY)
+        for directory in config.directories:
+            disk_space.wait_for_space(directory, SystemdNotifier().sleep)
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # As a supervisor would do.
+    return code
+
+
+async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None) -> int:
+    loop = asyncio.get_running_loop()
+    finding = loop.create_task(_find_cluster(config, join))
+    for number in (signal.SIGTERM, signal.SIGINT):  # The first process of a container ignores signals without handlers.
+        loop.add_signal_handler(number, _cancel_or_repeat, finding, number)
+    try:
+        joined = await finding
+        server = Server(loop, config, joined, make_dashboard)
+    except asyncio.CancelledError:
+        return 0
+    except (OstrakaError, OSError) as error:
+        advice = full_disk_advice(str(error), config.data_dir)
+        log.critical("can't start: %s%s", error, advice or permission_advice(error, config))
+        return RESTART_AFTER_FULL_DISK if advice and (config.data_dir / IDENTITY).exists() else 1
+    loop.set_exception_handler(server.unexpected)
+    threading.excepthook = server.thread_died
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, server.stop)
+    log.info(
+        "%s %x of cluster %x: %s, %s build, data in %s",
+        server.node.kind,
+        server.member.id,
+        server.member.cluster_id,
+        "joining" if joined else f"{len(server.group.status().members.everyone())} members",
+        BUILD_NAME,
+        config.data_dir,
+    )
+    if make_dashboard is not None and config.has_gateway:
+        for url in (config.listen_client_http_urls or config.advertise_client_urls)[:1]:
+            log.info("the dashboard is at %s/ui/", url.rstrip("/"))
+    tune_garbage_collector()
+    release_unused_memory()  # Imports and the replay of the log leave freed memory in the heap.
+    try:
+        reason = await server.run()
+        if reason:  # Logged before `close`, which may hang on a broken disk.
+            log.critical("%s%s", reason, full_disk_advice(reason, config.data_dir))
+    finally:
+        server.close()
+    if reason and not isinstance(server.host.failed, Removed):
+        return RESTART_AFTER_FULL_DISK if full_disk_advice(reason, config.data_dir) else 1
+    log.info("stopped")
+    return 0
+
+
+def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
+    """End the search for the cluster. If it has just ended, repeat the signal for the server's own handler."""
+    if not finding.cancel():
+        signal.raise_signal(number)
+
+
+async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.JoinInfo | None:
+    """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
+    if join is not None:
+        return await join() if bootstrap.is_new(config) else None
+    if config.discovers and bootstrap.is_new(config):
+        from ostraka.server.process.discovery import discover  # Only the first start needs it.
+
+        return await discover(config, hello_of(config))
+    return await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
+
+
+def permission_advice(error: Exception, config: ServerConfig) -> str:
+    """The advice for files that this user may not read or write, to be appended to the error; "" for other errors."""
+    if isinstance(error, ConfigurationError) or os.strerror(errno.EACCES) not in str(error):
+        return ""
+    directories, user = " and ".join(map(str, dict.fromkeys(config.directories))), os.geteuid()
+    return (
+        f"; nothing is lost: let the user {user} read and write all files in {directories}, for example with "
+        f"`chown -R {user}` and `chmod -R u+rwX`"
+    )
+
+
+def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
+    """The factory of event loops: uvloop's if it is installed."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop
+    factory: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
+    return factory

@@ -1,0 +1,177 @@
+"""The platform of a real node: its directories, its threads, and the processes that save its backups."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from ostraka.backup.new_directory import require_finished
+from ostraka.errors import (
+    ConfigurationError,
+    Corruption,
+    StorageError,
+)
+from ostraka.model.requests import Members as Configuration
+from ostraka.node.flush_policy import small_volume_policy, staggered_policy
+from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.server.assembly.platform import Platform
+from ostraka.server.auth.passwords import PasswordThread
+from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.process import bootstrap
+from ostraka.server.process.adoption import adopt_etcd_data
+from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.loop_clock import LoopClock
+from ostraka.server.process.resources import background_threads, block_cache_bytes, raise_file_limit, reserved_files
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks import disk_space
+from ostraka.server.tasks.backup_process import start_export
+from ostraka.server.tasks.backup_schedule import BackupEnded
+from ostraka.storage.birth_record import Birth
+from ostraka.storage.disk import Disk, ThreadDisk
+from ostraka.storage.identity import REJOIN_ADVICE, Identity
+from ostraka.storage.log.hard_state import HardStates
+from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
+from ostraka.storage.log.wal import has_all_records, require_known_format
+from ostraka.storage.table.damage import mark_damaged, set_aside
+from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
+from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.table.table import TABLE_DIRECTORY, Store
+
+if TYPE_CHECKING:
+    from ostraka.server.tasks.regular_backups import RegularBackups
+
+log = logging.getLogger("ostraka.server")
+
+
+class ServerPlatform(Platform):
+    """The operating system, as one node uses it."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        clock: LoopClock,
+        config: ServerConfig,
+        closers: list[Callable[[], object]],
+    ) -> None:
+        """Open the directories. `closers` gets the functions that close them. Raises OstrakaError, OSError."""
+        super().__init__(clock, random.Random())
+        self._loop: Final = loop
+        self._config: Final = config
+        self._closers: Final = closers
+        self._table: Final = config.data_dir / TABLE_DIRECTORY
+        self._table_size = 0
+        self._store: RocksStore
+        self._backups: RegularBackups | None = None
+        self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), time.time_ns, clock.call_last
+        self.open_files: Final = raise_file_limit()
+        adopt_etcd_data(config)
+        self.data_disk: Final = self._open_disk("--data-dir", config.data_dir)
+        self.disk: Final = self._with_log_directory(self.data_disk)
+        for directory in config.directories:
+            disk_space.release_reserve_if_full(directory)
+        self.scale = min(map(disk_space.volume_scale, config.directories))
+        self.flush_policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
+        self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
+        self.event_file = EventFile(config.data_dir, self.data_disk.run_later)
+        self.start_backup = partial(start_export, self._table)
+        thread = PasswordThread(loop.call_soon_threadsafe)
+        closers.append(thread.close)
+        self.run_in_thread = thread.run
+
+    def _with_log_directory(self, disk: ThreadDisk) -> Disk:
+        """Add the separate directory of the log if there is one."""
+        data_dir = self._config.data_dir.absolute()
+        wal_dir = choose_log_directory(data_dir, self._config.directories[-1].absolute())
+        remember_log_directory(disk, data_dir, wal_dir)
+        return disk if wal_dir == data_dir else SplitDisk(disk, self._open_disk("--wal-dir", wal_dir))
+
+    def _open_disk(self, flag: str, directory: Path) -> ThreadDisk:
+        try:
+            require_finished(directory)
+            post, observe = self._loop.call_soon_threadsafe, self.metrics.observe_sync
+            disk = ThreadDisk(directory, post, observe, self.call_last)
+        except OSError as error:
+            raise ConfigurationError(
+                f"{flag}: {directory} can't be used: {error.strerror}; give a directory that this user may make, "
+                "or write to"
+            ) from error
+        self._closers.append(disk.close)
+        return disk
+
+    def open_store(self, identity: Identity, birth: Birth) -> Store:
+        """Open the table of the node with this identity. Raises OstrakaError."""
+        require_known_format(self.disk)  # Check all formats before the table is opened, since that writes.
+        members = HardStates(self.disk).members or Configuration(tuple(bootstrap.initial_addresses(birth)))
+        self._store = self._open_table(birth, self._config.is_data_node or has_quorum_without(members, identity.member))
+        self._closers.append(self._store.close)
+        return self._store
+
+    def _open_table(self, birth: Birth, can_refill: bool) -> RocksStore:
+        """Open the table. A damaged one is set aside for a new one if the log or the other members can fill it."""
+        files = reserved_files(self.open_files) * 4 // 5
+        make = partial(
+            RocksStore,
+            self._table,
+            self._loop.call_soon_threadsafe,
+            self.metrics.observe_sync,
+            memtable=min(MEMTABLE_BYTES, disk_space.volume_bytes(self._config.data_dir) // MEMTABLES_PER_VOLUME),
+            max_open_files=files,
+            cache_size=block_cache_bytes() // self._config.processes,
+            threads=background_threads(),
+        )
+        try:
+            return make()
+        except Corruption as damage:
+            if not can_refill and (birth.index or not has_all_records(self.disk)):
+                raise Corruption(
+                    f"{damage}; it can't be rebuilt, because the log does not have all entries, and there is no quorum "
+                    f"without this member, as far as it knows: {REJOIN_ADVICE}"
+                ) from damage
+            kept = (
+                f"{damage}: the damaged table is kept as {set_aside(self._table)}, and a new one is filled from the "
+                "log or the other members"
+            )
+        log.warning("%s", kept)
+        return make()  # Within the `except` block, the error would still keep the damaged table open.
+
+    def state_size(self) -> int:
+        with suppress(OSError):  # Without file descriptors, the last result counts.
+            self._table_size = directory_size(self._table)
+        return self._table_size
+
+    def free_bytes(self) -> int:
+        data, wal = self._config.data_dir, self._config.directories[-1]
+        return min(disk_space.free_bytes(data) - self._store.backlog(), disk_space.free_bytes(wal))
+
+    def mark_damaged(self, reason: str) -> StorageError:
+        return mark_damaged(self._table, reason)
+
+    def record_removal(self, reason: str) -> None:
+        bootstrap.record_removal(self._config, reason)
+
+    def save_backups(self, member: Member, done: BackupEnded) -> None:
+        if self._backups is None:
+            from ostraka.server.tasks.regular_backups import RegularBackups  # Imported late to save memory.
+
+            self._backups = RegularBackups(member, self._config)
+            self._closers.append(self._backups.stop)
+        self._backups.save(done)
+
+
+def directory_size(path: Path) -> int:
+    """Bytes of the files in this directory."""
+    size = 0
+    for entry in os.scandir(path):
+        try:
+            size += entry.stat().st_size
+        except FileNotFoundError:
+            continue  # The table has just deleted it.
+    return size

@@ -22,7 +22,6 @@ from ostraka.node.timeline import Timeline
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.router import router_of
-from ostraka.server.services.watch.service import Watch
 from ostraka.sharding.read_memory import ReadMemory
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.backing import Pinned
@@ -294,8 +293,8 @@ class World:
             state_size=lambda: 4096,
             **options,
         )
-        self.watch = Watch(self.member, progress_every)
-        self.router: Router = router_of(self.member, self.watch)
+        self.router: Router = router_of(self.member, progress_every)
+        self.watch = self.member.served.default.watch
         self.now = 0
         self.server = ServerConnection(self.router, lambda: None, 0, max_request_bytes + (512 << 10))
         self.client = ClientConnection("test", lambda: None, 0)

@@ -134,7 +134,7 @@ async def a_port(
     world = World(call_last=clock.call_last, pause_after_reads=scheduler.pause_after_reads)
     world.host.now, world.host.call_at, world.host.call_soon = clock.now, clock.call_at, loop.call_soon
     traffic = Traffic()
-    registry = metrics_registry(world.member, world.watch, traffic, Activity(world.member))
+    registry = metrics_registry(world.member, traffic, Activity(world.member))
     http1 = Http1Server(HttpPages(world.member, Probes(world.member), registry, world.router, **pages), loop)
     listener = Listener(loop, scheduler, world.member, world.router, lambda: http1, traffic, max_connections)
     listener.http1 = http1

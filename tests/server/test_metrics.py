@@ -23,7 +23,7 @@ MILLISECONDS = {str(2**step / 1000) for step in range(14)}
 
 
 def registry_of(world: World):
-    return metrics_registry(world.member, world.watch, Traffic(), Activity(world.member, extensive=True))
+    return metrics_registry(world.member, Traffic(), Activity(world.member, extensive=True))
 
 
 @pytest.mark.parametrize(

@@ -153,7 +153,7 @@ def test_the_last_part_has_keys_although_many_later_keys_are_skipped(unchanged):
 
 def test_a_stream_is_counted_like_a_range():
     world = World()
-    registry = metrics_registry(world.member, world.watch, Traffic(), Activity(world.member))
+    registry = metrics_registry(world.member, Traffic(), Activity(world.member))
     ended(world, asked(world, all_keys()))
     plain(world, all_keys())
     assert registry.get_sample_value("etcd_mvcc_range_total") == 2

@@ -190,12 +190,9 @@ def test_a_watch_that_requires_a_leader_can_begin_during_a_short_election_of_the
     world.group.leader = 0
     assert world.stream(WATCH, hasleader="true", **ORDERS).outcome is None
     assert "no leader" in world.stream(WATCH, hasleader="true").outcome.message
-    world.member.has_leader = False
-    assert "no leader" in world.stream(WATCH, hasleader="true", **ORDERS).outcome.message
 
 
-@pytest.mark.parametrize("loss", ["ledger", "permissions"])
-def test_streams_need_no_leader_of_the_default_group_while_their_keyspace_works(world, loss, monkeypatch):
+def test_streams_need_no_leader_of_the_default_group_while_their_keyspace_works(world):
     def pass_timeout():
         for _ in range(6):
             world.host.pass_time(world.member.leader_timeout // 4)
@@ -207,10 +204,7 @@ def test_streams_need_no_leader_of_the_default_group_while_their_keyspace_works(
     pass_timeout()
     new = world.stream(WATCH, hasleader="true", **ORDERS)
     assert old.outcome is None and new.outcome is None and "no leader" in default.outcome.message
-    if loss == "ledger":
-        monkeypatch.setitem(world.open, "orders", OpenKeyspace(world.local.host, KEYSPACE, {}, SECOND))
-    else:
-        world.local.run(require(KEYSPACE.ledger, 9))
+    world.local.run(require(KEYSPACE.ledger, 9))
     pass_timeout()
     assert old.outcome.message == new.outcome.message == default.outcome.message
 

@@ -413,7 +413,7 @@ def test_a_stream_that_requires_a_leader_ends_without_one(world):
     assert (stream.outcome.status, stream.outcome.message) == (Status.UNAVAILABLE, "etcdserver: no leader")
     late = Stream(world, hasleader="true")
     assert late.outcome is not None and late.outcome.message == "etcdserver: no leader"
-    assert world.watch.watchers.count == 0 and len(world.member._streams) == 1
+    assert world.watch.watchers.count == 0 and len(world.watch.keyspace.streams) == 1
 
 
 def test_a_stream_ends_when_its_member_meets_another_history(world):
@@ -421,7 +421,7 @@ def test_a_stream_ends_when_its_member_meets_another_history(world):
     stream.create(b"k")
     host.suspension, host.suspends_all = "another history", True
     world.member.expire_calls(0)
-    assert stream.take() == [] and "another history" in stream.outcome.message and not world.member._streams
+    assert stream.take() == [] and "another history" in stream.outcome.message and not world.watch.keyspace.streams
 
 
 def test_a_learner_refuses_watches(world):
@@ -450,14 +450,6 @@ def test_watches_continue_after_an_installed_snapshot(world):
     assert stream.taken() == ["0 at 2 | k=v 2"]
 
 
-def test_the_service_can_be_closed_twice(world):
-    stream = Stream(world)
-    for _ in range(2):
-        world.watch.close((Status.NOT_FOUND, "the keyspace was deleted"))
-    stream.take()
-    assert stream.outcome.status == Status.NOT_FOUND
-
-
 def test_an_unreadable_state_stops_the_member(world):
     stream = Stream(world)
     put(world, b"k")
@@ -467,7 +459,7 @@ def test_an_unreadable_state_stops_the_member(world):
 
 
 def test_watches_and_events_are_counted(world):
-    registry = metrics_registry(world.member, world.watch, Traffic(), Activity(world.member))
+    registry = metrics_registry(world.member, Traffic(), Activity(world.member))
     slow, quick = Stream(world), Stream(world)
     slow.create(b"k")
     for key in (b"k", b"l"):

@@ -12,12 +12,13 @@ from ostraka.database.commands import (
     Keyspace,
 )
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.model.ids import Duration, GroupId, Instant, NodeId
+from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.checks import GroupChecks
+from ostraka.node.keyspaces.contacts import Contacts
 from ostraka.node.keyspaces.range_load import RangeLoad
 from ostraka.node.keyspaces.read_rounds import ReadRounds
 from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Routes
@@ -31,7 +32,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import require
-from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
+from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Pause, Together, Work
 
 T = TypeVar("T")
@@ -69,8 +70,8 @@ class OpenKeyspace:
         self._runner: Final = StepRunner(self.routes)
         self.on_changed: Final[list[Callable[[], None]]] = []  # Called after the groups or replicas have changed.
         self.rounds: Final[dict[bool, ReadRounds]] = {}  # At True, those of the reads that need no fresh snapshot.
-        self._is_tidying = self._is_confirming = False
-        self.led_until: Instant = 0  # Until then, the keyspace counts as having a leader.
+        self.contacts: Final = Contacts(self.routes, self.run_even_if_torn)
+        self._is_tidying = False
         self.is_deleted = False
         self.may_be_restoring = True  # A restore creates its keyspaces. So once this is False, it stays so.
         self.load = RangeLoad()
@@ -169,18 +170,6 @@ class OpenKeyspace:
     def revision(self) -> Timestamp:
         """The keyspace's revision, as far as this node knows."""
         return self.ledger.revision
-
-    def confirm_leader(self, until: Instant) -> None:
-        """Set `led_until`, if the ledger's leader answers."""
-
-        def answered(snapshot: Snapshot | None, error: OstrakaError | None) -> None:
-            self._is_confirming = False
-            if error is None:
-                self.led_until = until
-
-        if not self._is_confirming:
-            self._is_confirming = True
-            self.run(fresh_snapshot(self.keyspace.ledger), answered)
 
     def compaction(self) -> tuple[Timestamp, bool]:
         """The revision to which the local replicas are compacted, and whether compacted versions are still there."""

@@ -46,7 +46,6 @@ from ostraka.server.process.counters import Traffic
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.router import router_of
-from ostraka.server.services.watch.service import Watch
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
@@ -214,16 +213,15 @@ class ServerNode:
         )
         self._configure_logins()
         self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
-        self.watch = watch = Watch(self.member, config.watch_progress_interval)
         self.monitor = Monitor(
             self.member,
             self._network,
             platform.event_file,
             platform.wall_clock,
             self.traffic.lateness,
-            lambda: watch.watchers.count,
         )
-        self.router = router_of(self.member, watch)
+        self.router = router_of(self.member, config.watch_progress_interval)
+        self.watch = self.member.served.default.watch
         self.router.on_error = self.member.internal_errors.report
         if isinstance(self.group.engine, CatalogFollower):
             self.router = self._forwarding(self.router, self.group.engine)

@@ -10,7 +10,6 @@ from ostraka.model.machine import TableView
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.steps import Result, Steps, Wait
-from ostraka.sharding.routing import owner_of
 from ostraka.storage.table.table import Prefetcher
 
 
@@ -36,10 +35,4 @@ def _single_keys(query: Range | Txn) -> Iterator[tuple[bytes, int]]:
 
 def _table_of(rpc: Rpc, key: bytes) -> TableView | None:
     """The table with this key, if this node has it and the call still waits."""
-    if rpc.call.over or rpc.member.host.stopped:
-        return None
-    if (keyspace := rpc.keyspace) is None:
-        return rpc.member.group.table
-    snapshot = keyspace.snapshot_now()
-    group = None if snapshot is None else keyspace.groups.get(owner_of(snapshot.ranges, key, snapshot.timestamp))
-    return None if group is None else group.table
+    return None if rpc.call.over or rpc.member.host.stopped else rpc.keyspace.table_of(key)

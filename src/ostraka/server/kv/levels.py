@@ -50,7 +50,7 @@ def read_served_by(rpc: Rpc) -> ServedBy:
     if level is None:
         return ServedBy.VOTERS
     may_be_old = level.consistency is Consistency.SESSION or level.consistency is Consistency.EVENTUAL
-    if member.group.log_damage and may_be_old and rpc.keyspace is None:
+    if member.group.log_damage and may_be_old and member.group in rpc.keyspace.replicas():
         # During log recovery, the state is old, but committed. So it may be read, unless it is empty.
         view = membership_view(member.host, member.group)
         if view is not None and member.id in view.started:

@@ -15,12 +15,10 @@ from ostraka.database.error_messages import EMPTY_KEY, TOO_MANY_OPERATIONS
 from ostraka.database.etcd_enums import SortOrder
 from ostraka.database.mvcc import is_filtered, range_error
 from ostraka.database.txn import has_puts, is_read_only, txn_error
-from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.server.kv.cold_reads import after_loading
-from ostraka.server.kv.default import DefaultKV
-from ostraka.server.kv.keyspace import KeyspaceKV, Read, parse_read
+from ostraka.server.kv.keyspace import Read, parse_read
 from ostraka.server.kv.levels import read_served_by
-from ostraka.server.kv.sharded import ShardedKV, recall_write
+from ostraka.server.kv.sharded import recall_write
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
@@ -51,11 +49,9 @@ _NO_FILTERS: Final[Refusal] = (Status.UNIMPLEMENTED, "RangeStream does not suppo
 class KV:
     """The KV service of one member."""
 
-    def __init__(self, member: Member, reservations: Reservations) -> None:
+    def __init__(self, member: Member) -> None:
         self.member: Final = member
         self._prefetcher: Final = member.host.store.prefetcher
-        self._default: Final = DefaultKV(member, reservations)
-        self._sharded: Final = ShardedKV(member)
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/Put", self.put, parse=_parse_put, recall=partial(recall_write, Put))
@@ -65,23 +61,20 @@ class KV:
         methods.unary(f"{_SERVICE}/Txn", self.txn, _txn_served_by, self._parse_txn, partial(recall_write, Txn))
         methods.unary(f"{_SERVICE}/Compact", self.compact)
 
-    def _keyspace(self, rpc: Rpc) -> KeyspaceKV:
-        return self._default if rpc.keyspace is None else self._sharded
-
     def put(self, rpc: Rpc, command: Put) -> Result | Steps[Result]:
         """Set a key."""
         if not command.key:
             return EMPTY_KEY
         rpc.check_size()
-        if self.member.lacks_space(rpc.call, rpc.size, rpc.keyspace):
+        if rpc.keyspace.lacks_space(rpc, rpc.size):
             return NO_SPACE
-        return self._keyspace(rpc).write(rpc, command)
+        return rpc.keyspace.kv.write(rpc, command)
 
     def range(self, rpc: Rpc, read: Read) -> Result | Steps[Result]:
         """Read one key or many."""
         if read.query is not None and (failure := range_error(read.query)) is not None:
             return failure
-        keyspace, prefetcher = self._keyspace(rpc), self._prefetcher
+        keyspace, prefetcher = rpc.keyspace.kv, self._prefetcher
         if prefetcher is not None and prefetcher.is_cold(rpc.call.connection.now):
             return after_loading(prefetcher, rpc, read.as_range(), partial(keyspace.read, rpc, read))
         return keyspace.read(rpc, read)
@@ -93,14 +86,14 @@ class KV:
             return failure
         if query.sort_order and (query.sort_target or query.sort_order != SortOrder.ASCEND):
             return _NO_ORDERS
-        return _NO_FILTERS if is_filtered(query) else self._keyspace(rpc).stream(rpc, read)
+        return _NO_FILTERS if is_filtered(query) else rpc.keyspace.kv.stream(rpc, read)
 
     def delete_range(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
         """Delete one key or many."""
         if not ask.key:
             return EMPTY_KEY
         rpc.check_size()
-        return self._keyspace(rpc).write(rpc, delete_of(ask))
+        return rpc.keyspace.kv.write(rpc, delete_of(ask))
 
     def txn(self, rpc: Rpc, parsed: tuple[Txn, bool, bool]) -> Result | Steps[Result]:
         """Execute a transaction: comparisons, then one of two lists of operations."""
@@ -109,18 +102,18 @@ class KV:
         if (refused := txn_error(command, member.max_txn_ops)) is not None:
             raise CallRefused(refused.failure, refused.detail)
         if only_reads:
-            keyspace, prefetcher = self._keyspace(rpc), self._prefetcher
+            keyspace, prefetcher = rpc.keyspace.kv, self._prefetcher
             if prefetcher is not None and prefetcher.is_cold(rpc.call.connection.now):
                 return after_loading(prefetcher, rpc, command, partial(keyspace.query, rpc, command, serializable))
             return keyspace.query(rpc, command, serializable)
-        if member.may_lack_space() and has_puts(command) and member.lacks_space(rpc.call, rpc.size, rpc.keyspace):
+        if member.may_lack_space() and has_puts(command) and rpc.keyspace.lacks_space(rpc, rpc.size):
             return NO_SPACE
         rpc.check_size()
-        return self._keyspace(rpc).write(rpc, command)
+        return rpc.keyspace.kv.write(rpc, command)
 
     def compact(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Remove the history before a revision."""
-        return self._keyspace(rpc).compact(rpc, ask.revision, ask.physical)
+        return rpc.keyspace.kv.compact(rpc, ask.revision, ask.physical)
 
     def _parse_txn(self, message: bytes) -> tuple[Txn, bool, bool]:
         """The command of a `TxnRequest`; whether it only reads; and whether all its reads are serializable."""
@@ -140,7 +133,7 @@ def _parse_put(message: bytes) -> Put:
 
 
 def _range_served_by(rpc: Rpc, read: Read) -> ServedBy:
-    is_local = read.serializable and rpc.level is None and rpc.keyspace is None
+    is_local = read.serializable and rpc.level is None
     return ServedBy.LEARNERS if is_local else read_served_by(rpc)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from ostraka.api.packing import Packer, pack_stream_part
@@ -46,11 +46,10 @@ _Points = list[tuple[Rpc, Read]]
 
 _NO_GROUP: Final[GroupId] = 0
 _RESULTS: Final[dict[type, type]] = {Put: PutDone, DeleteRange: DeleteDone, Txn: TxnDone}
-_packer: Final = lru_cache(maxsize=64)(Packer)
 
 
 class ShardedKV(KeyspaceKV):
-    """The sharded keyspaces of one member."""
+    """The keys of one sharded keyspace."""
 
     def __init__(self, member: Member) -> None:
         self._access: Final = member.access
@@ -77,7 +76,7 @@ class ShardedKV(KeyspaceKV):
         found = yield from reply_of(rpc, query, self._reading(rpc, first))
         if isinstance(found, Failure):
             return found
-        return (yield from stream_pages(rpc, packer_of(rpc), query, found.revision))
+        return (yield from stream_pages(rpc, rpc.keyspace.packer, query, found.revision))
 
     def compact(self, rpc: Rpc, revision: int, physical: bool) -> Steps[Result]:
         """The history is removed gradually, also if `physical` is requested."""
@@ -147,7 +146,7 @@ class ShardedKV(KeyspaceKV):
 
     def _reply(self, points: _Points, revision: int, found: FoundKeys | None, error: OstrakaError | None) -> None:
         """End point reads. Each one that has no answer yet gets a coordinator of its own."""
-        packer = packer_of(points[0][0])
+        packer = points[0][0].keyspace.packer
         for place, (rpc, read) in enumerate(points):
             pairs = None if found is None else found[place]
             try:
@@ -242,7 +241,7 @@ def _session_request(rpc: Rpc) -> SessionRequest:
 def _stored_response(rpc: Rpc, kind: type, done: Any) -> Result:
     if isinstance(done, Failure):
         return done
-    return response_of(packer_of(rpc), done) if type(done) is _RESULTS[kind] else NUMBER_USED
+    return response_of(rpc.keyspace.packer, done) if type(done) is _RESULTS[kind] else NUMBER_USED
 
 
 def reply_of(rpc: Rpc, needs: Command, begin: Callable[[int], Work[Any]]) -> Steps[Any]:
@@ -261,23 +260,15 @@ def coordinate(
     """
     access, is_current = rpc.member.access, False
     while True:
-        refusal = access.command_refusal(rpc.call, needs(), rpc.sharded.keyspace.name) if access.enabled else None
+        refusal = access.command_refusal(rpc.call, needs(), rpc.keyspace.name) if access.enabled else None
         if refusal is None:
             try:
                 done = yield Coordinate(begin(access.state.version))
             except PermissionsChanged:
                 pass
             else:
-                return done if isinstance(done, Failure) else pack(packer_of(rpc), done)
+                return done if isinstance(done, Failure) else pack(rpc.keyspace.packer, done)
         elif is_current:
             return refusal
         yield ReadIndex()
         is_current = True
-
-
-def packer_of(rpc: Rpc) -> Packer:
-    """Packs replies with the present term of the call's keyspace, or of its ledger, in their headers."""
-    keyspace = rpc.keyspace
-    if keyspace is None:
-        return rpc.member.packer
-    return _packer(rpc.member.cluster_id, rpc.member.id, keyspace.ledger.epoch)

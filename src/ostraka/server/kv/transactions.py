@@ -14,12 +14,10 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, Txn
+from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, ReserveKeys, Txn
 from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
 from ostraka.errors import LeaseNotFound, OutcomeUnknown
-from ostraka.node.keyspaces.reservations import Reservations
-from ostraka.server.kv.default_transactions import DefaultTransactions
-from ostraka.server.kv.sharded import coordinate, packer_of
+from ostraka.server.kv.sharded import coordinate
 from ostraka.server.kv.sharded_commands import caller_of, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
@@ -40,7 +38,7 @@ from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.interactive import Committed
 from ostraka.translation.parsing import CommitFields, parse_commit, parse_run_request
 from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, Refusal
-from ostraka.translation.transactions import commit_of, granted_keys, reserve_of, reserve_response
+from ostraka.translation.transactions import granted_keys, reserve_of, reserve_response
 from ostraka.transport.http2.batches import BatchHandler
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
@@ -80,9 +78,8 @@ _ERROR: Final = 3  # The number of the field error in `RunResponse`.
 class Transactions:
     """The Transactions service of one member."""
 
-    def __init__(self, member: Member, reservations: Reservations) -> None:
+    def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self._default: Final = DefaultTransactions(member, reservations)
         self.open_runs: Final[dict[_Run, None]] = {}
         member.on_stop.append(self._stop)
 
@@ -103,51 +100,55 @@ class Transactions:
     def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
         """Commit a transaction if the keys that it has read are unchanged."""
         rpc.check_size()
-        if rpc.keyspace is None:
-            parsed = etcd.CommitRequest.FromString(message)
-            _check_commit(parsed)
-            self._default.commit(rpc, commit_of(parsed), parsed.number)
-            return None
-        ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
-        _check_commit(ask)
-        _check_keys(ask.reads, ask.writes)
-        if ask.reservation == WITHOUT_LOCKS and rpc.sharded.version() < VERSION_12:
-            return NO_TRANSACTIONS_YET
-        if 0 < ask.revision < rpc.sharded.first_revision:
-            return EARLIER_KEYSPACE
-        if self.member.may_lack_space():
-            puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
-            size = sum([len(each.key) + len(bytes_of(each.value)) for each in puts])
-            if puts and self.member.lacks_space(rpc.call, size, rpc.keyspace):
-                return NO_SPACE
-        if ask.writes:
-            rpc.begin_write()
-        return _commit_sharded(rpc, ask)
+        return rpc.keyspace.commit(rpc, message)
 
     def reserve(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
         """Reserve the keys of a transaction that has had conflicts, before it reads them."""
-        reads, writes = [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
         rpc.check_size()
         _check_attempt(ask)
-        _check_keys(reads, writes)
-        command = reserve_of(ask)
-        if rpc.keyspace is None:
-            return self._default.reserve(rpc, command)
-        if ask.without_locks and rpc.sharded.version() < VERSION_12:
-            return reserve_response(packer_of(rpc), reservation=0)
+        _check_keys(*_reserved(ask))
+        return rpc.keyspace.reserve(rpc, ask, reserve_of(ask))
+
+
+def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
+    ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
+    check_commit(ask)
+    _check_keys(ask.reads, ask.writes)
+    if ask.reservation == WITHOUT_LOCKS and rpc.sharded.version() < VERSION_12:
+        return NO_TRANSACTIONS_YET
+    if 0 < ask.revision < rpc.sharded.first_revision:
+        return EARLIER_KEYSPACE
+    if rpc.member.may_lack_space():
+        puts = [each for each in ask.writes if isinstance(each, Write) and each.value is not None]
+        size = sum([len(each.key) + len(bytes_of(each.value)) for each in puts])
+        if puts and rpc.keyspace.lacks_space(rpc, size):
+            return NO_SPACE
+    if ask.writes:
         rpc.begin_write()
-        coordinator = rpc.sharded.coordinator
-
-        def begin(version: int) -> Work[Reservation]:
-            if ask.without_locks:
-                return wait_in_order(coordinator, command, granted_keys(command), version)
-            reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
-            return permitted_before(coordinator.ledger, version, reserving)
-
-        return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
+    return _coordinate_commit(rpc, ask)
 
 
-def _check_commit(ask: Any) -> None:
+def reserve_sharded(rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
+    reads, writes = _reserved(ask)
+    if ask.without_locks and rpc.sharded.version() < VERSION_12:
+        return reserve_response(rpc.keyspace.packer, reservation=0)
+    rpc.begin_write()
+    coordinator = rpc.sharded.coordinator
+
+    def begin(version: int) -> Work[Reservation]:
+        if ask.without_locks:
+            return wait_in_order(coordinator, command, granted_keys(command), version)
+        reserving = reserve(coordinator, reads, ask.writes, ask.request, ask.first_revision)
+        return permitted_before(coordinator.ledger, version, reserving)
+
+    return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
+
+
+def _reserved(ask: Any) -> tuple[list[KeyRange], list[Write]]:
+    return [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
+
+
+def check_commit(ask: Any) -> None:
     _check_attempt(ask)
     if ask.revision < 0 or ask.reservation < 0 or (not ask.revision and ask.reads):
         raise CallRefused(INVALID_REVISION)
@@ -175,7 +176,7 @@ def _needs(reads: Iterable[KeyRange], writes: Iterable[Write | DeleteRange]) -> 
     return Txn((), operations)
 
 
-def _commit_sharded(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
+def _coordinate_commit(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
     coordinator = rpc.sharded.coordinator
     begin = partial(_commit_work, rpc, ask)
     try:
@@ -188,7 +189,7 @@ def _commit_sharded(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
         return result
     # An earlier call may have executed the commit before its user lost the permission.
     earlier = yield Coordinate(_earlier_commit(coordinator, ask, version))
-    return result if earlier is None else _response(packer_of(rpc), earlier)
+    return result if earlier is None else _response(rpc.keyspace.packer, earlier)
 
 
 def _recall_commit(rpc: Rpc, message: bytes) -> Steps[Result]:
@@ -200,7 +201,7 @@ def _recall_commit(rpc: Rpc, message: bytes) -> Steps[Result]:
     found = yield Coordinate(
         refuse_request(rpc.sharded.coordinator.ledger, rpc.member.access.state.version, request, 0)
     )
-    return packer_of(rpc).header(found.timestamp) if isinstance(found, ExecutedBefore) else None
+    return rpc.keyspace.packer.header(found.timestamp) if isinstance(found, ExecutedBefore) else None
 
 
 def _commit_work(rpc: Rpc, ask: CommitFields, version: int) -> Work[Committed | Failure]:
@@ -242,10 +243,9 @@ class _Run:
         service.open_runs[self] = None
 
     def on_message(self, message: bytes) -> None:
-        """Pass a request to the handler of its method. The stream ends if its keyspace was deleted."""
-        if self._rpc.keyspace is not None and self._rpc.keyspace.is_deleted:  # A new one may have the same name.
-            deleted = self._rpc.sharded.keyspace.name
-            self.end((Status.NOT_FOUND, f"ostraka: the keyspace {deleted} was deleted; nothing was done"))
+        """Pass a request to the handler of its method. The stream ends if its keyspace is deleted or torn."""
+        if (refusal := self._rpc.keyspace.refusal()) is not None:
+            self.end(refusal)
             return
         found = parse_run_request(message)
         if found is None:

@@ -41,14 +41,12 @@ class Monitor:
         file: EventFile | None,
         wall_clock: Callable[[], int],
         lateness: Histogram,
-        watches: Callable[[], int],
     ) -> None:
-        """`lateness`: the delays of the event loop. `watches` returns the number of watches."""
+        """`lateness`: the delays of the event loop."""
         self._member: Final = member
         self._host: Final = member.host
         self._file: Final = file
         self._wall_clock: Final = wall_clock
-        self._watches: Final = watches
         self._own: Final = member.records.of[member.id]
         self._changes: Final = Changes(member)
         self._ranges: Final = Ranges(member)
@@ -118,7 +116,7 @@ class Monitor:
         health = replace(
             health,
             links={f"{peer:x}": works for peer, works in self._peers.links.items()},
-            watches=self._watches(),
+            watches=sum(each.watchers.count for each in self._member.watches),
             sample=samples[0] if samples else health.sample,
             has_slow_disk=self._sampler.slow_disk.is_exceeded,
             is_overloaded=self._sampler.overload.is_exceeded,

@@ -34,7 +34,6 @@ from ostraka.node.placement.findings import NODE_STATES, missing_replicas, state
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.rpc.member import Member
-from ostraka.server.services.watch.service import Watch
 from ostraka.server.tasks.key_count import KeyCount
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.peer_traffic import PeerTraffic
@@ -49,20 +48,19 @@ REQUEST_TYPES: Final = {
 """The label `type` of etcd's request durations, by method. For the methods of the service Auth, see `request_type`."""
 
 
-def metrics_registry(member: Member, watch: Watch, traffic: Traffic, activity: Activity) -> CollectorRegistry:
+def metrics_registry(member: Member, traffic: Traffic, activity: Activity) -> CollectorRegistry:
     """The metrics of this member."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
-    registry.register(NodeCollector(member, watch, traffic, activity))
+    registry.register(NodeCollector(member, traffic, activity))
     return registry
 
 
 class NodeCollector(Collector):
     """Reads one member's counters."""
 
-    def __init__(self, member: Member, watch: Watch, traffic: Traffic, activity: Activity) -> None:
+    def __init__(self, member: Member, traffic: Traffic, activity: Activity) -> None:
         self.member: Final = member
-        self.watch: Final = watch
         self.traffic: Final = traffic
         self.activity: Final = activity
         self._key_count: Final = KeyCount(member)
@@ -195,16 +193,17 @@ class NodeCollector(Collector):
             yield _counter("etcd_debugging_lease_revoked", "Leases revoked or expired.", counts.revoked)
 
     def _watches(self) -> Iterator[Metric]:
-        watch, watchers = self.watch, self.watch.watchers
-        yield _gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", len(watch.streams))
-        yield _gauge("etcd_debugging_mvcc_watcher_total", "Watches.", watchers.count)
-        yield _gauge(
-            "etcd_debugging_mvcc_slow_watcher_total",
-            "Watches that are behind, and read the history.",
-            watchers.slow_count,
+        watches = self.member.watches
+        streams, count = sum(len(each.streams) for each in watches), sum(each.watchers.count for each in watches)
+        slow = sum(each.watchers.slow_count for each in watches)
+        held = sum(each.watchers.pending_bytes for each in watches)
+        yield _gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", streams)
+        yield _gauge("etcd_debugging_mvcc_watcher_total", "Watches.", count)
+        yield _gauge("etcd_debugging_mvcc_slow_watcher_total", "Watches that are behind, and read the history.", slow)
+        yield _gauge("ostraka_watch_bytes_held", "Bytes of changes that wait to be sent.", held)
+        yield _counter(
+            "ostraka_watch_events_sent", "Events sent to watches.", sum(each.events_sent for each in watches)
         )
-        yield _gauge("ostraka_watch_bytes_held", "Bytes of changes that wait to be sent.", watchers.pending_bytes)
-        yield _counter("ostraka_watch_events_sent", "Events sent to watches.", watch.events_sent)
 
     def _buckets(self) -> Iterator[Metric]:
         """The replica of all buckets. A cluster without buckets has none."""

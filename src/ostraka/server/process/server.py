@@ -143,7 +143,7 @@ class Server:
 
         config, member, router = self.config, self.member, self.node.router
         dashboard = self._make_dashboard(member, config, router) if self._make_dashboard is not None else None
-        registry = metrics_registry(member, self.node.watch, self.node.traffic, activity)
+        registry = metrics_registry(member, self.node.traffic, activity)
         own_urls = (*config.advertise_client_urls, *config.grpc_and_http_urls)
         browsers = BrowserRules(config.cors, config.host_whitelist, own_urls)
         metrics = partial(metrics_of, member, self._network, config)

@@ -25,6 +25,7 @@ from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
 from ostraka.node.group import Answer
 from ostraka.node.metrics import Histogram
+from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import (
@@ -91,7 +92,7 @@ class Rpc:
         self.tally = tally
         self.call = call
         self.size = size  # Bytes of the request.
-        self.keyspace: OpenKeyspace | None = None  # None: the default one.
+        self.keyspace: ServedKeyspace = member.served.default
         self.level: ReadLevel | None = None  # None: the call names none.
         self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
         tally.started += 1
@@ -99,8 +100,7 @@ class Rpc:
     @property
     def sharded(self) -> OpenKeyspace:
         """The keyspace of a call that is known to have a sharded one."""
-        assert self.keyspace is not None, "the call is on the default keyspace"
-        return self.keyspace
+        return self.keyspace.sharded
 
     def check_size(self, reserve: int = 0) -> None:
         """Raise CallRefused if the request is too large for the log. `reserve`: bytes by which the limit is lower."""
@@ -214,7 +214,7 @@ class PendingCall:
     def timeout_refusal(self) -> Refusal:
         """The refusal after a timeout, with its cause as far as it is known."""
         leader = self.rpc.member.group.leader
-        if self.rpc.keyspace is not None or (leader and leader == self._leader):
+        if self.rpc.keyspace.name or (leader and leader == self._leader):
             return TIMED_OUT
         return LEADER_FAILED if leader else CONNECTION_LOST
 

@@ -1,14 +1,15 @@
-"""Parts of the handlers whose calls become commands of the default group."""
+"""Parts of the handlers whose calls become commands."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final
 
-from ostraka.database.commands import Command
+from ostraka.api.packing import Packer
+from ostraka.database.commands import Command, Failure
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Steps
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Result, Steps
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
@@ -22,14 +23,31 @@ SESSIONS_NOT_SUPPORTED: Final[Refusal] = (
 )
 
 
-def execute(rpc: Rpc, command: Command | Refusal, refused_as: Status | None = None) -> Steps[Any]:
-    """Execute a command for the caller. Returns its reply, which may be a `Failure`.
+def command_handler(
+    command_of: Callable[[Any], Command | Refusal],
+    pack: Callable[[Packer, Any, Any], bytes | Refusal],
+    refused_as: Status | None = None,
+) -> Callable[[Rpc, Any], Steps[Result]]:
+    """A handler for a method that is one command in any keyspace. `pack` gets the command's reply, and the command.
 
-    `refused_as`: the status for a caller without a valid user, in place of the usual one.
+    `refused_as`: the status for all errors of the database, in place of their own status.
     """
+
+    def handle(rpc: Rpc, ask: Any) -> Steps[Result]:
+        command = checked(rpc, command_of(ask))
+        done = yield from rpc.keyspace.execute(rpc, command)
+        if isinstance(done, Failure):
+            return refused_as or done.code, done.message
+        return pack(rpc.keyspace.packer, done, command)
+
+    return handle
+
+
+def execute(rpc: Rpc, command: Command | Refusal) -> Steps[Any]:
+    """Execute a command for the caller in the default group. Returns its reply, which may be a `Failure`."""
     permitted = rpc.member.access.for_caller(rpc.call, checked(rpc, command))
     if not isinstance(permitted, Command):
-        raise CallRefused((refused_as or permitted[0], permitted[1]))
+        return Failure(*permitted)
     return (yield Propose(permitted, for_caller=True))
 
 

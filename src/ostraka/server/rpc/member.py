@@ -7,29 +7,29 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api.packing import Packer
-from ostraka.api.services import KEYSPACE
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
+from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
-from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, Call, PendingCall, Tally, refusal_for_error
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Tally, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
-from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal, suspended
+from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.node.keyspaces.buckets import Buckets
-    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
     from ostraka.node.keyspaces.sharded import Keyspaces
     from ostraka.server.services.cluster.snapshot import StartBackup
+    from ostraka.server.services.watch.service import Watch
 
 _DIAGNOSTIC_SERVICES: Final = "/grpc.", "/ostraka.v1.Monitoring/"
 
@@ -44,8 +44,9 @@ class ServedBy(Enum):
 
 
 class Member:
-    """One member of the cluster, which serves the default keyspace."""
+    """One member of the cluster, or a data node."""
 
+    served: ServedKeyspaces  # All keyspaces. Set by `router_of`.
     is_stopping = False  # True once `stop` was called.
     has_leader = True  # False if none was known for `leader_timeout`.
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
@@ -97,6 +98,7 @@ class Member:
         self.fence: Final = WriteFence(host, group, self.pending_calls)
         self.start_backup = start_backup  # None: the data is only in memory.
         self.keyspaces = keyspaces  # The sharded keyspaces, if this cluster can have any.
+        self.watches: Final[list[Watch]] = []  # Those of each keyspace that has had any.
         self.buckets = buckets  # None: this member can't have any.
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.tallies: Final[dict[str, Tally]] = {}
@@ -109,7 +111,6 @@ class Member:
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
-        self._streams: Final[dict[Call, Callable[[Refusal], None]]] = {}  # See `require_leader`.
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
         self.large_requests: Final = LargeRequests(self)
 
@@ -158,16 +159,14 @@ class Member:
 
     @property
     def admits_all(self) -> bool:
-        """True if `admission_refusal` refuses no call now, as usual."""
+        """True if `admission_refusal` refuses no call on the default keyspace now, as usual."""
         return self.group.leader != 0 and not self.group.log_damage and not self.is_learner and not self.host.suspension
 
     def suspension_refusal(self, head: RequestHead) -> Refusal | None:
         """The refusal of a call whose data another history puts in doubt, or None."""
-        host = self.host
-        if not host.suspension or head.path.startswith(_DIAGNOSTIC_SERVICES):
+        if not self.host.suspension or head.path.startswith(_DIAGNOSTIC_SERVICES):
             return None
-        is_sharded = self.keyspaces is not None and self.keyspaces.get(head.metadata.get(KEYSPACE, "")) is not None
-        return suspended(host.suspension) if host.suspends_all or is_sharded else None
+        return self.served.named_by(head).suspension()
 
     def admission_refusal(self, head: RequestHead, served_by: ServedBy) -> Refusal | None:
         """The reason why this member does not serve a call now, or None."""
@@ -177,28 +176,9 @@ class Member:
             return LOG_RECOVERY
         if served_by is ServedBy.VOTERS and self.is_learner:
             return NOT_FOR_LEARNERS
-        if not self.group.leader and head.metadata.get("hasleader") == "true" and not self._has_own_leader(head):
+        if requires_leader(head) and not self.served.named_by(head).has_leader():
             return NO_LEADER
         return None
-
-    def _has_own_leader(self, head: RequestHead) -> bool:
-        """True if a call names a sharded keyspace that works, although the default group has no leader."""
-        keyspace = None if self.keyspaces is None else self.keyspaces.get(head.metadata.get(KEYSPACE, ""))
-        if keyspace is None:
-            return False
-        may_serve = keyspace.ledger.last_snapshot().permissions <= self.access.state.version
-        return self.has_leader or (may_serve and self.host.clock.now() < keyspace.led_until)
-
-    def require_leader(self, call: Call, end: Callable[[Refusal], None]) -> None:
-        """Call `end` if the stream requires a leader, and none was known for `leader_timeout`, or on a suspension.
-
-        Call `forget_stream` when the stream ends.
-        """
-        self._streams[call] = end
-
-    def forget_stream(self, call: Call) -> None:
-        """Stop watching for the leader on behalf of this stream, which has ended."""
-        self._streams.pop(call, None)
 
     def size_in_use(self) -> int:
         """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
@@ -221,14 +201,9 @@ class Member:
         self._quota_room = self.quota - used - sum([size for _, size in self._admitted])
         return used
 
-    def lacks_space(self, call: ServerCall, size: int, keyspace: OpenKeyspace | None = None) -> bool:
-        """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
-        if keyspace is None or self.keyspaces is None:
-            return self._exceeds_quota(call, size) or bool(self.full_members)
-        placer = self.keyspaces.placer
-        if self.quota and not placer.can_move(keyspace.keyspace) and self._exceeds_quota(call, size):
-            return True
-        return placer.lacks_space(keyspace.keyspace, self.full_members)
+    def lacks_space(self, call: ServerCall, size: int) -> bool:
+        """True if a call that adds this many bytes to the default keyspace must be refused."""
+        return self.exceeds_quota(call, size) or bool(self.full_members)
 
     def buckets_lack_space(self, call: ServerCall, size: int) -> bool:
         """The same for a change of a bucket."""
@@ -236,7 +211,8 @@ class Member:
             return self.lacks_space(call, size)
         return self.may_lack_space() and self.buckets.lack_space(self.full_members)
 
-    def _exceeds_quota(self, call: ServerCall, size: int) -> bool:
+    def exceeds_quota(self, call: ServerCall, size: int) -> bool:
+        """True if the quota has no room for these bytes. Otherwise they count for it."""
         if self.quota and not self.full_members and self.raises_alarms:
             if size > self._quota_room:
                 for measure in self.on_quota_reached:
@@ -268,6 +244,8 @@ class Member:
         self.is_stopping = True
         for end in self.on_stop:
             end()
+        for keyspace in self.served.all():
+            keyspace.end_streams(SERVER_STOPPED)
 
     def query(self, query: Any) -> Any:
         """Read the applied state. Return None if it can't be read: then this member stops."""
@@ -301,16 +279,8 @@ class Member:
         if self.group.leader:
             self._leader_seen_at = now
         self.has_leader = now - self._leader_seen_at < self.leader_timeout
-        if not self.has_leader or self.host.suspension:
-            for call, end in list(self._streams.items()):
-                lacks_leader = not self.has_leader and call.head.metadata.get("hasleader") == "true"
-                if (refusal := self.suspension_refusal(call.head)) is not None:
-                    call.attempt(end, refusal)
-                elif lacks_leader and not self._has_own_leader(call.head):
-                    call.attempt(end, NO_LEADER)
-        if self.keyspaces is not None and now - self._leader_seen_at > self.leader_timeout // 2:
-            for keyspace in self.keyspaces.open():
-                keyspace.confirm_leader(now + self.leader_timeout)
+        for keyspace in self.served.all():
+            keyspace.check_streams()
         self.unread.retry_streams()
         late = []
         for waiting, deadline in self.pending_calls.items():

@@ -8,7 +8,7 @@ Evidence: tests/server/test_sharded_keyspaces.py, test_levels.py.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.api.services import COPIER, KEYSPACE, METHODS
 from ostraka.database.commands import ListKeyspaces
@@ -25,6 +25,7 @@ from ostraka.model.consistency import (
 )
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused
@@ -32,9 +33,6 @@ from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
-
-if TYPE_CHECKING:
-    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 
 DEFAULT: Final = "default"
 """The name of the keyspace that is not sharded."""
@@ -88,9 +86,9 @@ def not_sharded(path: str) -> Refusal | None:
     return None
 
 
-def find_keyspace(member: Member, name: str) -> OpenKeyspace | Refusal:
+def find_keyspace(member: Member, name: str) -> ServedKeyspace | Refusal:
     """The sharded keyspace with this name, or the refusal of calls that name it."""
-    found = None if member.keyspaces is None else member.keyspaces.get(name)
+    found = member.served.get(name)
     if found is not None:
         return found
     known = member.query(ListKeyspaces())
@@ -120,7 +118,7 @@ def restore_refusal(rpc: Rpc) -> Refusal | None:
 
 def has_levels(rpc: Rpc) -> bool:
     """True if the call's method takes a consistency level in the call's keyspace."""
-    return rpc.tally.path in LEVELED_METHODS if rpc.keyspace is None else "KV/Range" in rpc.tally.path
+    return "KV/Range" in rpc.tally.path if rpc.keyspace.name else rpc.tally.path in LEVELED_METHODS
 
 
 def names_level(head: RequestHead) -> bool:

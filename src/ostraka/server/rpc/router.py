@@ -22,7 +22,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.server.auth.guard import Guard
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
-from ostraka.server.rpc.catching_up import catch_up, is_behind
+from ostraka.server.rpc.catching_up import catch_up
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import (
     OPENING,
@@ -115,7 +115,7 @@ class Pipeline:
     def serve(self, call: ServerCall, message: bytes) -> None:
         """Serve a unary call."""
         rpc = Rpc(self._member, self._tally, call, len(message))
-        if self._refusal(rpc, message, False) is None and not is_behind(rpc):
+        if self._refusal(rpc, message, False) is None and not rpc.keyspace.is_behind(rpc.call.head):
             self._handle(rpc, message)
         else:
             answer(rpc, self._wait(rpc, message, partial(self._handle, rpc, message)))
@@ -139,12 +139,10 @@ class Pipeline:
         if name is None or not (self._is_sharded or self._not_sharded is not None):
             return self._guard.refusal(call, message, is_current)
         found = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
-        rpc.keyspace = None if isinstance(found, tuple) else found
+        rpc.keyspace = self._member.served.default if isinstance(found, tuple) else found
         if isinstance(found, tuple):
             return found
-        if found.checks.tears:
-            return Status.FAILED_PRECONDITION, f"ostraka: {found.checks.refusal()}"
-        return restore_refusal(rpc) if found.may_be_restoring else None
+        return found.refusal() or (restore_refusal(rpc) if found.sharded.may_be_restoring else None)
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:
         """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""
@@ -153,7 +151,7 @@ class Pipeline:
             if (refusal := self._member.suspension_refusal(rpc.call.head)) is not None:
                 return refusal
             refusal = self._refusal(rpc, message, is_current)
-            if is_behind(rpc):
+            if rpc.keyspace.is_behind(rpc.call.head):
                 yield from catch_up(rpc)
             elif refusal is None:
                 handle()
@@ -170,9 +168,8 @@ class Pipeline:
         return CANCELLED
 
     def _earlier_result(self, rpc: Rpc, message: bytes) -> Steps[Result]:
-        name, keyspaces = keyspace_named_by(rpc.call), self._member.keyspaces
-        rpc.keyspace = None if name is None or keyspaces is None else keyspaces.get(name)
-        if self._recall is None or rpc.keyspace is None:
+        rpc.keyspace = self._member.served.named_by(rpc.call.head)
+        if self._recall is None or not rpc.keyspace.name:
             return None
         return (yield from self._recall(rpc, message))
 
@@ -195,7 +192,7 @@ class Pipeline:
 
     def _admit(self, rpc: Rpc, ask: Any) -> None:
         """Raise CallRefused if this member does not serve the call now."""
-        if not self._member.admits_all:
+        if not self._member.admits_all or rpc.keyspace.name:
             rule = self._served_by
             refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
             if refusal is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.database.cluster.keyspaces import replicas_error
@@ -28,7 +28,6 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
 from ostraka.node.placement.planner import first_nodes
-from ostraka.server.kv.sharded import packer_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
 from ostraka.server.rpc.member import Member, ServedBy
@@ -56,13 +55,10 @@ from ostraka.sharding.steps import Together, Work
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
-if TYPE_CHECKING:
-    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-
 MakeWork = Callable[[Coordinator, Any], Work[Any]]
 """Makes the work of a call from its parsed request."""
 
-PackResult = Callable[["OpenKeyspace", Rpc, Any], bytes]
+PackResult = Callable[[Rpc, Any], bytes]
 """Packs the response from the result of the work."""
 
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
@@ -99,7 +95,7 @@ class Keyspaces:
             ("Split", _split, _changed),
             ("Merge", _merge, _changed),
             ("Move", _move, _changed),
-            ("Raise", self._raise, lambda keyspace, rpc, done: packer_of(rpc).header(done)),
+            ("Raise", self._raise, lambda rpc, done: rpc.keyspace.packer.header(done)),
         ):
             methods.unary(f"{_SERVICE}/{name}", partial(self._coordinate, work_of, pack))
 
@@ -165,12 +161,13 @@ class Keyspaces:
         if member.read(ReadStatus()).cluster_version < VERSION_12:
             done = yield Propose(DeleteKeyspace(ask.name))
             return done if isinstance(done, Failure) else member.packer.header(0)
-        while (keyspace := find_keyspace(member, ask.name)) == OPENING:
+        while (found := find_keyspace(member, ask.name)) == OPENING:
             yield Pause(OPENING_CHECK_INTERVAL)
         if member.fence.alarms:
             return CORRUPT  # It could be closed, but not deleted.
-        if isinstance(keyspace, tuple):
-            return keyspace
+        if isinstance(found, tuple):
+            return found
+        keyspace = found.sharded
         assert member.keyspaces is not None, "it has this keyspace"
         if keyspace.checks.tears and not ask.force:
             return refusal(str(keyspace.checks.refusal()), Status.FAILED_PRECONDITION)
@@ -216,8 +213,8 @@ class Keyspaces:
         rpc.keyspace = keyspace
         if pack is not _description:
             rpc.begin_write()
-        done = yield Coordinate(work_of(keyspace.coordinator, ask))
-        return done if isinstance(done, Failure) else pack(keyspace, rpc, done)
+        done = yield Coordinate(work_of(rpc.sharded.coordinator, ask))
+        return done if isinstance(done, Failure) else pack(rpc, done)
 
 
 def _is_eventual(rpc: Rpc) -> bool:
@@ -264,16 +261,16 @@ def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[Gro
     }
 
 
-def _description(keyspace: OpenKeyspace, rpc: Rpc, found: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]) -> bytes:
+def _description(rpc: Rpc, found: tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]) -> bytes:
     snapshot, holders = found
-    known = keyspace.keyspace
+    known = rpc.sharded.keyspace
     response = etcd.KeyspaceDescribeResponse(
         keyspace=_message(rpc.member, known),
         groups=[
             etcd.KeyspaceGroup(
                 id=each,
                 ledger=each == known.ledger,
-                leader=keyspace.routes.to(each).leader if each in holders else 0,
+                leader=rpc.sharded.routes.to(each).leader if each in holders else 0,
                 transactions=[
                     etcd.KeyspaceTransaction(revision=txn.start, member=txn.node, number=txn.number)
                     for txn in holders.get(each, ())[:MAX_LISTED]
@@ -286,8 +283,8 @@ def _description(keyspace: OpenKeyspace, rpc: Rpc, found: tuple[Snapshot, dict[G
             for each in snapshot.ranges
         ],
     )
-    return packer_of(rpc).header(snapshot.timestamp) + bytes(response.SerializeToString())
+    return rpc.keyspace.packer.header(snapshot.timestamp) + bytes(response.SerializeToString())
 
 
-def _changed(keyspace: OpenKeyspace, rpc: Rpc, done: RangeChanged) -> bytes:
-    return packer_of(rpc).header(done.timestamp)
+def _changed(rpc: Rpc, done: RangeChanged) -> bytes:
+    return rpc.keyspace.packer.header(done.timestamp)

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
+from ostraka.database.watches.watch import WatchLimits
+from ostraka.model.ids import Duration
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.server.keyspaces.default import DefaultKeyspace
+from ostraka.server.keyspaces.interface import ServedKeyspaces
+from ostraka.server.keyspaces.sharded import ShardedKeyspace
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
@@ -28,26 +35,28 @@ from ostraka.server.services.monitoring import Monitoring
 from ostraka.server.services.reflection import Reflection
 from ostraka.server.services.sessions import Sessions
 from ostraka.server.services.signed import Signed
-from ostraka.server.services.watch.service import Watch
-from ostraka.server.services.watch.sharded import KeyspaceWatches
+from ostraka.server.services.watch.service import PATH
 from ostraka.transport.http2.server import Router
 
 
-def router_of(member: Member, watch: Watch | None = None) -> Router:
-    """Route every method to its handler. `watch`: the watches of the default keyspace, if others need them, too."""
+def router_of(
+    member: Member, progress_interval: Duration = WATCH_PROGRESS_INTERVAL, limits: WatchLimits | None = None
+) -> Router:
+    """Make the member's keyspaces, and route every method to its handler. The further arguments are for watches."""
     methods = Methods(member)
     if member.group.byzantine:
         methods.router.fields.append((ATTESTED_BY, b"%x" % member.id))
     queue = LockQueue(member.host, member.group, member.access)
     member.on_stop.append(queue.stop)
-    watch = watch or Watch(member, WATCH_PROGRESS_INTERVAL)
     reservations = Reservations(member.host.clock)
     member.group.notice_observers.append(reservations.applied)
-    keys = (KV(member, reservations), Transactions(member, reservations))
-    data = (*keys, Lease(member), Sessions(member), Keyspaces(member), Buckets(member), Mirror(member))
-    watches = KeyspaceWatches(watch)
-    waiting = (watches, Signed(member, watch, reservations), Election(member, queue, watches), Lock(queue, watches))
-    cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(member), Snapshots(member), Auth(member))
+    default = DefaultKeyspace(member, reservations, progress_interval, limits)
+    member.served = ServedKeyspaces(default, partial(ShardedKeyspace, member))
+    methods.stream(PATH, lambda rpc: rpc.keyspace.watch.open(rpc.call))
+    keys = (KV(member), Transactions(member))
+    data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member))
+    waiting = (Signed(member, default.watch, reservations), Election(member, queue), Lock(queue))
+    cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(), Snapshots(member), Auth(member))
     for service in (*data, *waiting, *cluster, NodesService(member), Health(member), Monitoring(member), Reflection()):
         service.register(methods)
     return methods.router

@@ -23,6 +23,7 @@ from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.services.router import router_of
 from ostraka.server.services.watch import service as production
 from ostraka.translation import watches
 from ostraka.transport.http2.headers import RequestHead
@@ -153,7 +154,8 @@ class Watches:
             max_txn_ops=128,
             state_size=lambda: 0,
         )
-        self._services[node] = production.Watch(member, production.MIN_PROGRESS_INTERVAL, self._limits)
+        router_of(member, production.MIN_PROGRESS_INTERVAL, self._limits)
+        self._services[node] = member.served.default.watch
 
         def installed() -> None:
             self._world.counts["a snapshot install with open watches"] += bool(self._services[node].watchers.count)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from ostraka.api import etcd
@@ -25,14 +25,9 @@ from ostraka.database.compaction import CHECKSUM_MODULUS, change_checksum
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
-from ostraka.server.kv.sharded import packer_of
-from ostraka.server.kv.sharded_pages import hash_keys
 from ostraka.server.rpc.calls import CANCELLED, Rpc
-from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, StopTimeout
-from ostraka.sharding import steps
-from ostraka.sharding.commands import ListHeldRanges
+from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout
 from ostraka.storage.table.backing import Pair, Pinned
 from ostraka.storage.table.table import Table
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
@@ -50,92 +45,85 @@ Add = Callable[[int, Pair, Pinned], int]
 """Adds a row of a pinned view to a hash."""
 
 
+class KeyspaceHash(NamedTuple):
+    crc: int
+    revision: int  # The present one.
+    compact_revision: int
+
+
 class Hashing:
     """The Hash and HashKV methods of one member."""
 
-    def __init__(self, member: Member) -> None:
-        self.member: Final = member
+    def __init__(self) -> None:
         self.running = 0
 
     def register(self, methods: Methods) -> None:
-        methods.unary("/etcdserverpb.Maintenance/Hash", self.hash)
-        methods.unary("/etcdserverpb.Maintenance/HashKV", self.hash_kv)
+        methods.unary("/etcdserverpb.Maintenance/Hash", lambda rpc, _: self.hash(rpc, None))
+        methods.unary("/etcdserverpb.Maintenance/HashKV", lambda rpc, ask: self.hash(rpc, ask.revision))
 
-    def hash(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """Hash all replicated rows."""
-        if rpc.keyspace is not None:
-            return (yield from self._hash_sharded(rpc, None))
-        header = self.member.packer.header(self.member.read(ReadStatus()).revision)
-        crc = yield from self._hash_rows(rpc, b"\x01", None, _add_row)
-        return header + bytes(etcd.HashResponse(hash=crc).SerializeToString())
-
-    def hash_kv(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """Hash the history up to a revision."""
-        if rpc.keyspace is not None:
-            return (yield from self._hash_sharded(rpc, ask.revision))
-        while (overview := self.member.read(ReadStatus())).is_sweeping:
-            yield Propose(Sweep())
-            yield StopTimeout()
-            if rpc.call.over:
-                return CANCELLED
-        if ask.revision > overview.revision:
-            return FUTURE_REVISION
-        if ask.revision < 0 or 0 < ask.revision < overview.compact_revision:
-            return COMPACTED
-        revision = ask.revision or overview.revision
-        add: Add = _add_row  # As members of earlier versions do.
-        last = LastCompaction(overview.compact_revision)
-        if overview.cluster_version >= VERSION_12:
-            add = partial(_add_change, self.member.group.table, overview.compact_revision)
-            if ask.revision == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
-                last = self.member.query(ReadLastCompaction()) or last
-        crc = yield from self._hash_rows(rpc, b"h", b"h" + encode_change_id(revision + 1, 0), add)
-        crc = (crc + last.checksum) % CHECKSUM_MODULUS
-        response = etcd.HashKVResponse(hash=crc, compact_revision=last.previous_revision, hash_revision=revision)
-        return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
-
-    def _hash_sharded(self, rpc: Rpc, wanted: int | None) -> Steps[Result]:
+    def hash(self, rpc: Rpc, wanted: int | None) -> Steps[Result]:
         """`wanted`: the revision in the request of HashKV; None for Hash."""
-        snapshot = yield Coordinate(rpc.sharded.coordinator.snapshot())
-        held = yield Coordinate(steps.ask(rpc.sharded.keyspace.ledger, ListHeldRanges()))
-        revision = wanted or snapshot.timestamp
-        if not 0 < revision <= snapshot.timestamp:
-            return FUTURE_REVISION if revision > 0 else COMPACTED
         if self.running >= MAX_CONCURRENT_HASHES:
             return TOO_MANY_REQUESTS
         self.running += 1
         try:
-            crc = yield from hash_keys(rpc, revision)
+            crc, revision, compacted = yield from rpc.keyspace.hash(rpc, wanted)
         finally:
             self.running -= 1
-        of_history = etcd.HashKVResponse(hash=crc, compact_revision=held.compacted or -1, hash_revision=revision)
+        of_history = etcd.HashKVResponse(hash=crc, compact_revision=compacted, hash_revision=wanted or revision)
         response = etcd.HashResponse(hash=crc) if wanted is None else of_history
-        return packer_of(rpc).header(snapshot.timestamp) + bytes(response.SerializeToString())
+        return rpc.keyspace.packer.header(revision) + bytes(response.SerializeToString())
 
-    def _hash_rows(self, rpc: Rpc, start: bytes, stop: bytes | None, add: Add) -> Steps[int]:
-        """Hash the rows between these two keys. Other requests run in between."""
-        if self.running >= MAX_CONCURRENT_HASHES:
-            raise CallRefused(TOO_MANY_REQUESTS)
-        self.running += 1
-        crc = count = size = 0
-        pinned: Pinned | None = None
-        try:
-            pinned = self.member.group.pin()
-            for row in pinned.scan(start, stop):
-                crc, count, size = add(crc, row, pinned), count + 1, size + len(row[0]) + len(row[1])
-                if count >= ROWS_PER_TURN or size >= BYTES_PER_TURN:
-                    count = size = 0
-                    yield Pause(0)
-                if rpc.call.over or self.member.failed is not None:
-                    raise CallRefused(SERVER_STOPPED)
-        except StorageError as failure:
-            self.member.host.fail(failure)
-            raise CallRefused(SERVER_STOPPED) from None
-        finally:
-            self.running -= 1
-            if pinned is not None:
-                pinned.release()
-        return crc
+
+def hash_state(rpc: Rpc) -> Steps[KeyspaceHash]:
+    """Hash all replicated rows of the default group."""
+    overview = rpc.member.read(ReadStatus())
+    crc = yield from _hash_rows(rpc, b"\x01", None, _add_row)
+    return KeyspaceHash(crc, overview.revision, overview.compact_revision)
+
+
+def hash_history(rpc: Rpc, wanted: int) -> Steps[KeyspaceHash]:
+    """Hash the default keyspace's history up to a revision."""
+    while (overview := rpc.member.read(ReadStatus())).is_sweeping:
+        yield Propose(Sweep())
+        yield StopTimeout()
+        if rpc.call.over:
+            raise CallRefused(CANCELLED)
+    if wanted > overview.revision:
+        raise CallRefused(FUTURE_REVISION)
+    if wanted < 0 or 0 < wanted < overview.compact_revision:
+        raise CallRefused(COMPACTED)
+    revision = wanted or overview.revision
+    add: Add = _add_row  # As members of earlier versions do.
+    last = LastCompaction(overview.compact_revision)
+    if overview.cluster_version >= VERSION_12:
+        add = partial(_add_change, rpc.member.group.table, overview.compact_revision)
+        if wanted == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
+            last = rpc.member.query(ReadLastCompaction()) or last
+    crc = yield from _hash_rows(rpc, b"h", b"h" + encode_change_id(revision + 1, 0), add)
+    return KeyspaceHash((crc + last.checksum) % CHECKSUM_MODULUS, overview.revision, last.previous_revision)
+
+
+def _hash_rows(rpc: Rpc, start: bytes, stop: bytes | None, add: Add) -> Steps[int]:
+    """Hash the rows between these two keys. Other requests run in between."""
+    crc = count = size = 0
+    pinned: Pinned | None = None
+    try:
+        pinned = rpc.member.group.pin()
+        for row in pinned.scan(start, stop):
+            crc, count, size = add(crc, row, pinned), count + 1, size + len(row[0]) + len(row[1])
+            if count >= ROWS_PER_TURN or size >= BYTES_PER_TURN:
+                count = size = 0
+                yield Pause(0)
+            if rpc.call.over or rpc.member.failed is not None:
+                raise CallRefused(SERVER_STOPPED)
+    except StorageError as failure:
+        rpc.member.host.fail(failure)
+        raise CallRefused(SERVER_STOPPED) from None
+    finally:
+        if pinned is not None:
+            pinned.release()
+    return crc
 
 
 def _add_row(crc: int, row: Pair, pinned: Pinned) -> int:

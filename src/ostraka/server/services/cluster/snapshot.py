@@ -7,20 +7,17 @@ member forwards the data. With a slow client, the member also reads from that pr
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
 from ostraka.backup.bbolt import size_of
 from ostraka.errors import StorageError
-from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration
 from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import ReadIndex, Result, Steps, Wait
-from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
+from ostraka.server.rpc.steps import Result, Steps
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
@@ -71,29 +68,18 @@ class Snapshots:
         member.on_stop.append(self._stop)
 
     def register(self, methods: Methods) -> None:
-        methods.unary(_SNAPSHOT, self.snapshot, lambda rpc, _: ServedBy.VOTERS if rpc.keyspace else ServedBy.LEARNERS)
+        methods.unary(_SNAPSHOT, self.snapshot, ServedBy.LEARNERS)
 
     def snapshot(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Stream a backup. That of a sharded keyspace has one revision of all its groups."""
-        keyspace, start = rpc.keyspace, self.member.start_backup
-        if start is None:
+        if self.member.start_backup is None:
             return _NOT_HERE
-        begin: Callable[..., Source] = start
-        if keyspace is not None:
-            work = keyspace.coordinator.complete_snapshot()
-            snapshot = yield Wait(partial(keyspace.run, work, abort=rpc.call.abort), has_timeout=False)
-            if keyspace.holds(snapshot):
-                begin = partial(start, keyspace=(keyspace.keyspace.ledger, snapshot.timestamp))
-            else:
-                arguments = "", "0", str(snapshot.timestamp)
-                begin = partial(KeyspaceBackup, keyspace, snapshot.timestamp, "export_keyspace", arguments)
-        elif rpc.call.head.metadata.get(CONSISTENCY) == Consistency.LINEARIZABLE:
-            yield ReadIndex()
+        begin = yield from rpc.keyspace.backup(rpc, self.member.start_backup)
         if rpc.call.over:
             return CANCELLED
         if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
             return TOO_MANY_REQUESTS
-        _Stream(self, rpc.call, begin, () if keyspace else left_out(self.member)).begin()
+        _Stream(self, rpc.call, begin, () if rpc.keyspace.name else left_out(self.member)).begin()
         return None
 
     def _stop(self) -> None:
@@ -170,6 +156,10 @@ class _Stream:
         data = bytes(self._unsent)
         self._unsent.clear()
         if self._remaining is None:
+            access = self._snapshots.member.access  # The process may have opened a later state than the call has seen.
+            if access.enabled and (refusal := access.root_refusal(self._call)) is not None:
+                self.end(refusal)
+                return
             self._remaining = size_of(data)
         call = self._call
         self._remaining = max(self._remaining - len(data), 0)

@@ -16,28 +16,19 @@ from ostraka.database.commands import (
     Failure,
     LeaseGrant,
     LeaseId,
-    LeaseList,
     LeaseRevoke,
     LeaseRevoked,
     LeaseTimeToLive,
-    ListLeases,
 )
-from ostraka.database.etcd_enums import PermissionKind
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Dice
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.server.kv.any_keyspace import command_handler
-from ostraka.server.kv.sharded import coordinate, packer_of
-from ostraka.server.kv.sharded_commands import caller_of, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
+from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import ReadIndex, Result, Steps
-from ostraka.server.services.leases.renewals import LeaseRenewals
-from ostraka.sharding.permissions import permitted
-from ostraka.sharding.steps import Work
+from ostraka.server.rpc.steps import Result, Steps
 from ostraka.translation.leases import grant_response, time_to_live_response
-from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import NO_LEADER, Refusal
 from ostraka.transport.http2.errors import Status
 
 PATH: Final = "/etcdserverpb.Lease/"
@@ -54,65 +45,25 @@ class Lease:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self.keep_alives: Final = member.tally(f"{PATH}LeaseKeepAlive")
-        self._renewals: Final[dict[OpenKeyspace | None, LeaseRenewals]] = {}
-        self.streams: Final[dict[KeepAlives, None]] = {}
         # As in etcd, one and a half election timeouts in whole seconds. `leader_timeout` is three election timeouts.
         self._min_ttl: Final = -(-member.leader_timeout // (2 * SECOND))
-        member.on_stop.append(self._stop)
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{PATH}LeaseGrant", command_handler(self._grant, grant_response))
         methods.unary(f"{PATH}LeaseRevoke", command_handler(_revoke, _revoked))
         methods.unary(f"{PATH}LeaseTimeToLive", command_handler(_time_to_live, time_to_live_response))
         methods.unary(f"{PATH}LeaseLeases", self._leases)
-        methods.stream(f"{PATH}LeaseKeepAlive", self.keep_alive)
-
-    def keep_alive(self, rpc: Rpc) -> KeepAlives:
-        """Serve a new stream of keep-alives."""
-        stream = KeepAlives(self, rpc, self._renewals_in(rpc.keyspace))
-        self.streams[stream] = None
-        self.member.require_leader(rpc.call, stream.end)
-        return stream
-
-    def _renewals_in(self, keyspace: OpenKeyspace | None) -> LeaseRenewals:
-        if keyspace not in self._renewals:
-            member = self.member
-            self._renewals[keyspace] = LeaseRenewals(member.host, keyspace or member.group, member.request_timeout)
-            if keyspace is not None:
-                keyspace.on_deleted.append(partial(self._deleted, keyspace))
-        return self._renewals[keyspace]
-
-    def _deleted(self, keyspace: OpenKeyspace) -> None:
-        del self._renewals[keyspace]
-        for stream in [each for each in self.streams if each.rpc.keyspace is keyspace]:
-            stream.end((Status.NOT_FOUND, f"ostraka: the keyspace {keyspace.keyspace.name} was deleted"))
+        methods.stream(f"{PATH}LeaseKeepAlive", KeepAlives)
 
     def _grant(self, ask: Any) -> Command:
         return LeaseGrant(ask.ID or new_id(self.member.host.dice), max(ask.TTL, self._min_ttl))
 
     def _leases(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        if rpc.keyspace is None:
-            return self._default_leases(rpc)
-        ledger = rpc.keyspace.keyspace.ledger
-        return coordinate(
-            rpc,
-            partial(LeaseTimeToLive, 0),
-            lambda version: permitted(ledger, version, _sharded_leases(rpc)),
-            _leases_response,
-        )
-
-    def _default_leases(self, rpc: Rpc) -> Steps[Result]:
-        yield ReadIndex()
-        found: LeaseList = self.member.read(ListLeases())
-        access = self.member.access
-        if access.enabled and (refusal := access.leases_refusal(rpc.call, found.ids)) is not None:
-            return refusal
-        return _leases_response(self.member.packer, found)
-
-    def _stop(self) -> None:
-        for stream in list(self.streams):
-            stream.end(SERVER_STOPPED)
+        found = yield from rpc.keyspace.leases(rpc)
+        if isinstance(found, Failure):
+            return found
+        response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
+        return rpc.keyspace.packer.header(found.revision) + bytes(response.SerializeToString())
 
 
 class KeepAlives:
@@ -121,18 +72,17 @@ class KeepAlives:
     The answers for different leases may have another order than the requests.
     """
 
-    def __init__(self, service: Lease, rpc: Rpc, renewals: LeaseRenewals) -> None:
+    def __init__(self, rpc: Rpc) -> None:
         self.rpc: Final = rpc
-        self._renewals: Final = renewals
-        self._service: Final = service
-        self._member: Final = service.member
+        self._member: Final = rpc.member
         self._call: Final = rpc.call
-        # The version of users and roles at which each lease of a sharded keyspace was permitted. The check asks all
+        # The version of users and roles at which each lease was permitted. A sharded keyspace asks all its
         # data groups. If each renewal repeated it, an outage of one group would end the leases in all others.
         self._permitted: Final[dict[LeaseId, int]] = {}
         self._pending = 0
         self._half_closed = False
         self._ended = False
+        rpc.keyspace.streams[rpc.call] = self.end
 
     def on_message(self, message: bytes) -> None:
         """Renew a lease."""
@@ -140,16 +90,16 @@ class KeepAlives:
         if ask is None:
             return
         access, keyspace = self._member.access, self.rpc.keyspace
-        name = "" if keyspace is None else keyspace.keyspace.name
-        if access.enabled and (refusal := access.command_refusal(self._call, LeaseRevoke(ask.ID), name)) is not None:
+        if (refusal := access.command_refusal(self._call, LeaseRevoke(ask.ID), keyspace.name)) is not None:
             self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
             return
         self._pending += 1
-        if keyspace is None or self._permitted.get(ask.ID) == access.state.version:
+        if not keyspace.knows_permissions():
+            self._member.group.read_index(self._call.guarded(partial(self._repeat, message)))
+        elif self._permitted.get(ask.ID) == access.state.version:
             self._renew(ask.ID)
         else:
-            checking = using_leases(self.rpc, caller_of(self.rpc), (ask.ID,), None)
-            keyspace.run(checking, partial(self._checked, ask.ID, access.state.version), self._call.abort)
+            keyspace.check_renewal(self.rpc, ask.ID, partial(self._checked, ask.ID, access.state.version))
         if self._is_full():
             self._call.pause()
 
@@ -161,7 +111,7 @@ class KeepAlives:
     def on_cancel(self) -> None:
         """Close the stream, since the client is gone."""
         if not self._ended:
-            self._service.keep_alives.handled[Status.CANCELLED] += 1
+            self.rpc.tally.handled[Status.CANCELLED] += 1
             self._close()
 
     def on_drained(self) -> None:
@@ -171,8 +121,15 @@ class KeepAlives:
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            refuse(self._call, self._service.keep_alives, refusal)
+            refuse(self._call, self.rpc.tally, refusal)
             self._close()
+
+    def _repeat(self, message: bytes, error: OstrakaError | None) -> None:
+        self._pending -= 1
+        if error is not None or not self.rpc.keyspace.knows_permissions():
+            self.end(NO_LEADER)
+        elif not self._ended:
+            self.on_message(message)
 
     def _checked(self, lease: LeaseId, version: int, refused: Failure | None, error: OstrakaError | None) -> None:
         if error is not None:
@@ -186,7 +143,7 @@ class KeepAlives:
             self._renew(lease)
 
     def _renew(self, lease: LeaseId) -> None:
-        self._renewals.renew(lease, self._call.guarded(self._renewed))
+        self.rpc.keyspace.renewals.renew(lease, self._call.guarded(self._renewed))
 
     def _renewed(self, lease: LeaseId, revision: int, ttl: int, error: OstrakaError | None) -> None:
         self._pending -= 1
@@ -198,7 +155,7 @@ class KeepAlives:
         if not ttl:  # Another user may grant a lease with this id.
             self._permitted.pop(lease, None)
         packed = b"\x10" + varint(lease) if lease else b""
-        self._call.send(packer_of(self.rpc).header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
+        self._call.send(self.rpc.keyspace.packer.header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
         self._go_on()
 
     def _go_on(self) -> None:
@@ -211,14 +168,13 @@ class KeepAlives:
 
     def _finish_if_done(self) -> None:
         if self._half_closed and not self._pending and not self._ended:
-            self._service.keep_alives.handled[Status.OK] += 1
+            self.rpc.tally.handled[Status.OK] += 1
             self._call.finish()
             self._close()
 
     def _close(self) -> None:
         self._ended = True
-        self._service.streams.pop(self, None)
-        self._member.forget_stream(self._call)
+        self.rpc.keyspace.streams.pop(self._call, None)
 
 
 def new_id(dice: Dice) -> LeaseId:
@@ -226,18 +182,6 @@ def new_id(dice: Dice) -> LeaseId:
     while not (drawn := dice.getrandbits(63)):
         pass
     return drawn
-
-
-def _sharded_leases(rpc: Rpc) -> Work[LeaseList | Failure]:
-    caller = caller_of(rpc)
-    found = yield from rpc.sharded.coordinator.leases.all()
-    refused: Failure | None = yield from using_leases(rpc, caller, found.ids, None, PermissionKind.READ)
-    return refused or found
-
-
-def _leases_response(packer: Packer, found: LeaseList) -> bytes:
-    response = etcd.LeaseLeasesResponse(leases=[etcd.LeaseStatus(ID=each) for each in found.ids])
-    return packer.header(found.revision) + bytes(response.SerializeToString())
 
 
 def _revoke(ask: Any) -> Command:

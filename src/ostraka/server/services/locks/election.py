@@ -17,17 +17,16 @@ from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
-from ostraka.server.kv.any_keyspace import command_handler, execute_sharded
-from ostraka.server.kv.sharded import packer_of
 from ostraka.server.kv.sharded_commands import execute_for
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
+from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import ReadIndex, Result, Steps
+from ostraka.server.rpc.steps import Result, Steps
 from ostraka.server.services.locks.lock_call import LockCall
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.server.services.locks.queue_index import ByQueue
-from ostraka.server.services.watch.sharded import InnerWatch, KeyspaceWatches
+from ostraka.server.services.watch.sharded import InnerWatch
 from ostraka.translation.elections import (
     CAMPAIGN,
     LEADER,
@@ -52,16 +51,14 @@ MAX_UNREAD_BYTES: Final = 1 << 20
 class Election:
     """The Election service of one member."""
 
-    def __init__(self, member: Member, queue: LockQueue, watches: KeyspaceWatches) -> None:
+    def __init__(self, member: Member, queue: LockQueue) -> None:
         self.member: Final = member
         self.queue: Final = queue
-        self.watches: Final = watches
         self.observers: Final[ByQueue[dict[Observer, None]]] = ByQueue()  # In the default keyspace.
         self.streams: Final[dict[Observer, None]] = {}  # In all keyspaces.
         member.group.observers.append(self._applied)
         member.group.on_installed.append(self._installed)
         member.access.on_change.append(self._permissions_changed)
-        member.on_stop.append(self._stop)
 
     def register(self, methods: Methods) -> None:
         methods.unary(CAMPAIGN, self.campaign)
@@ -79,25 +76,19 @@ class Election:
             leader.name, leader.key, leader.rev, leader.lease = ask.name, waiter.key, waiter.token, waiter.lease
             return packer.header(waiter.put_revision) + bytes(response.SerializeToString())
 
-        LockCall(self.queue, self.watches, rpc, elected).acquire(ask.name, ask.lease, ask.value)
+        LockCall(self.queue, rpc, elected).acquire(ask.name, ask.lease, ask.value)
 
     def observe(self, rpc: Rpc) -> Observer:
         """Serve a stream that sends the present leader, and all later ones."""
-        observer = Observer(self, rpc) if rpc.keyspace is None else ShardedObserver(self, rpc)
-        self.member.require_leader(rpc.call, observer.end)
+        observer = rpc.keyspace.observer(self, rpc)
+        rpc.keyspace.streams[rpc.call] = observer.end
         return observer
 
     def _leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        if rpc.keyspace is not None:
-            found = yield from execute_sharded(rpc, owner_query(ask.name))
-            if isinstance(found, Failure):
-                return Status.UNKNOWN, found.message
-            return leader_or_refusal(packer_of(rpc), found, ask)
-        yield ReadIndex()
-        refusal = self.member.access.read_refusal(rpc.call, *queue_range(ask.name))
-        if refusal is not None:
-            return Status.UNKNOWN, refusal[1]
-        return leader_or_refusal(self.member.packer, self.member.read(owner_query(ask.name)), ask)
+        found = yield from rpc.keyspace.read(rpc, owner_query(ask.name))
+        if isinstance(found, Failure):
+            return Status.UNKNOWN, found.message
+        return leader_or_refusal(rpc.keyspace.packer, found, ask)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if not self.observers:
@@ -122,10 +113,6 @@ class Election:
         """End the streams whose users have lost the permission to read the election."""
         for observer in list(self.streams):
             observer.call.attempt(observer.end_if_refused)
-
-    def _stop(self) -> None:
-        for observer in list(self.streams):
-            observer.end(SERVER_STOPPED)
 
 
 class Observer:
@@ -235,7 +222,7 @@ class Observer:
     def end_if_refused(self) -> None:
         """End the stream if its user lacks the permission to read the election."""
         assert self._name is not None, "only streams with a name are observers"
-        keyspace = "" if self._rpc.keyspace is None else self._rpc.keyspace.keyspace.name
+        keyspace = self._rpc.keyspace.name
         refusal = self._service.member.access.read_refusal_now(self._user, *queue_range(self._name), keyspace)
         if refusal is not None:
             self.end((Status.UNKNOWN, refusal[1]))
@@ -250,14 +237,14 @@ class Observer:
                 self._must_read = True
                 return
             self._last_sent = pair.key, pair.mod_revision
-            self.call.send(leader_response(packer_of(self._rpc), revision, pair))
+            self.call.send(leader_response(self._rpc.keyspace.packer, revision, pair))
             if self.call.unsent:
                 member.unread.total += size
 
     def _close(self) -> None:
         self._ended = True
         self._service.streams.pop(self, None)
-        self._service.member.forget_stream(self.call)
+        self._rpc.keyspace.streams.pop(self.call, None)
         self._service.queue.release(self.call)
         if self._name is not None and (observers := self._service.observers.get(self._name)) is not None:
             observers.pop(self, None)
@@ -281,7 +268,7 @@ class ShardedObserver(Observer):
             elif isinstance(found, OstrakaError):
                 self.end(self._service.member.refusal(found))
             elif not self._ended:
-                watch, keys = self._service.watches.of(self._rpc.sharded), Interval(*queue_range(name))
+                watch, keys = self._rpc.keyspace.watch, Interval(*queue_range(name))
                 self._watch = InnerWatch(watch, keys, found.revision, self.call.guarded(self._changed))
                 self._show(found)
 

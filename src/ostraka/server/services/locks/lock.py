@@ -10,12 +10,11 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ostraka.api.packing import Packer, varint
-from ostraka.server.kv.any_keyspace import command_handler
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.router import Methods
 from ostraka.server.services.locks.lock_call import LockCall
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
-from ostraka.server.services.watch.sharded import KeyspaceWatches
 from ostraka.translation.locks import LOCK, UNLOCK, unlock_command, unlock_response
 from ostraka.transport.http2.errors import Status
 
@@ -23,9 +22,8 @@ from ostraka.transport.http2.errors import Status
 class Lock:
     """The Lock service of one member."""
 
-    def __init__(self, queue: LockQueue, watches: KeyspaceWatches) -> None:
+    def __init__(self, queue: LockQueue) -> None:
         self.queue: Final = queue
-        self.watches: Final = watches
 
     def register(self, methods: Methods) -> None:
         methods.unary(LOCK, self.lock)
@@ -33,7 +31,7 @@ class Lock:
 
     def lock(self, rpc: Rpc, ask: Any) -> None:
         """Acquire a lock. The call is answered when the caller holds it."""
-        LockCall(self.queue, self.watches, rpc, _locked).acquire(ask.name, ask.lease, b"")
+        LockCall(self.queue, rpc, _locked).acquire(ask.name, ask.lease, b"")
 
 
 def _locked(packer: Packer, waiter: LockWaiter) -> bytes:

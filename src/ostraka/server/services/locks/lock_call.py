@@ -11,18 +11,14 @@ from ostraka.database.commands import (
     Failure,
     LeaseId,
 )
-from ostraka.database.error_messages import CORRUPT
 from ostraka.errors import OstrakaError
-from ostraka.server.kv.sharded import packer_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
-from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
-from ostraka.server.services.watch.sharded import KeyspaceWatches
 from ostraka.translation.locks import (
     FENCING_TOKEN,
 )
-from ostraka.translation.refusals import NO_SPACE, SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS
+from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS
 from ostraka.transport.http2.errors import Status
 
 RELEASE_BYTES: Final = 64
@@ -32,11 +28,8 @@ RELEASE_BYTES: Final = 64
 class LockCall:
     """A gRPC call that is answered when its caller owns the name."""
 
-    def __init__(
-        self, queue: LockQueue, watches: KeyspaceWatches, rpc: Rpc, pack: Callable[[Packer, LockWaiter], bytes]
-    ) -> None:
+    def __init__(self, queue: LockQueue, rpc: Rpc, pack: Callable[[Packer, LockWaiter], bytes]) -> None:
         self._queue: Final = queue
-        self._watches: Final = watches
         self._rpc: Final = rpc
         self.call: Final = rpc.call
         self._pack: Final = pack
@@ -48,25 +41,15 @@ class LockCall:
         user = self._rpc.member.access.identify_for_long(self.call.head, self.call.client_name)
         if not isinstance(user, Caller):
             raise CallRefused((Status.UNKNOWN, user[1]))
-        keyspace = self._rpc.keyspace
-        if keyspace is not None and self._rpc.member.lacks_space(self.call, self._rpc.size, keyspace):
-            raise CallRefused((Status.UNKNOWN, NO_SPACE[1]))
-        if self._is_fenced():
-            raise CallRefused((Status.UNKNOWN, CORRUPT.message))
+        place = self._queue, name, lease, value, self._settled, user, self.call.guarded
+        self.waiter = self._rpc.keyspace.waiter(self._rpc, place)
         if not self._queue.reserve(self.call, len(name) + len(value)):
             raise CallRefused(TOO_MANY_REQUESTS)
-        place = self._queue, name, lease, value, self._settled, user, self.call.guarded
-        self.waiter = (
-            LockWaiter(*place) if self._rpc.keyspace is None else ShardedWaiter(self._rpc, self._watches, *place)
-        )
         self._queue.calls[self] = None
         self.call.on_cancel = self._cancelled
         self.waiter.begin()
         if self.call.inbox is not None:
             self.call.inbox.answered()  # The caller may wait for long. Other large requests must not wait with it.
-
-    def _is_fenced(self) -> bool:
-        return self._rpc.keyspace is not None and bool(self._rpc.member.fence.alarms)
 
     def stop(self) -> None:
         """Refuse the call, since this member is about to stop."""
@@ -84,11 +67,12 @@ class LockCall:
     def _settled(self, result: Failure | OstrakaError | None) -> None:
         del self._queue.calls[self]
         self._queue.release(self.call)
-        if result is None and self._is_fenced():  # The fence can't wait for these calls, since they have no timeout.
+        if result is None and self.waiter.keyspace and self._rpc.member.fence.alarms:
+            # The fence can't wait for these calls, since they have no timeout.
             self._rpc.refuse(TIMED_OUT, "the alarm CORRUPT was raised meanwhile: the key stays until its lease ends")
         elif result is None:
             self._rpc.tally.handled[Status.OK] += 1
-            self.call.send(self._pack(packer_of(self._rpc), self.waiter))
+            self.call.send(self._pack(self._rpc.keyspace.packer, self.waiter))
             self.call.finish(trailers=((FENCING_TOKEN, str(self.waiter.token)),))
         elif isinstance(result, Failure):
             self._rpc.refuse((Status.UNKNOWN, result.message))

@@ -17,19 +17,18 @@ from ostraka.model.machine import Change
 from ostraka.server.kv.sharded_commands import execute_for
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.services.locks.lock_queue import LockWaiter
-from ostraka.server.services.watch.sharded import InnerWatch, KeyspaceWatches
+from ostraka.server.services.watch.sharded import InnerWatch
 from ostraka.translation.locks import SESSION_EXPIRED, queue_range
 
 
 class ShardedWaiter(LockWaiter):
     """A waiter whose commands and reads go to the coordinator of its keyspace."""
 
-    def __init__(self, rpc: Rpc, watches: KeyspaceWatches, *place: Any) -> None:
+    def __init__(self, rpc: Rpc, *place: Any) -> None:
         """`place`: the arguments of `LockWaiter`."""
         super().__init__(*place)
-        self.keyspace = rpc.sharded.keyspace.name
+        self.keyspace = rpc.keyspace.name
         self._rpc: Final = rpc
-        self._watches: Final = watches
         self._watch: InnerWatch | None = None
 
     def check(self) -> None:
@@ -56,9 +55,7 @@ class ShardedWaiter(LockWaiter):
             self._settle(SESSION_EXPIRED)
         elif before:
             key = Interval(before[0].key, before[0].key + b"\0")
-            self._watch = InnerWatch(
-                self._watches.of(self._rpc.sharded), key, done.revision, self.guarded(self._changed)
-            )
+            self._watch = InnerWatch(self._rpc.keyspace.watch, key, done.revision, self.guarded(self._changed))
         else:
             self.granted_revision = done.revision
             self._settle(None)

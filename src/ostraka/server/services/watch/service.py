@@ -45,11 +45,11 @@ from ostraka.model.ids import MILLISECOND, Duration, roll
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.clock import Timer
+from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.rpc.calls import abort_all, parse_message, refuse
-from ostraka.server.rpc.member import Member
 from ostraka.storage.table.backing import Pinned
-from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import Refusal
 from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
@@ -71,11 +71,14 @@ PREVIOUS_TOO_LARGE: Final = "ostraka: revision {} has more than 64 MiB of previo
 
 
 class Watch:
-    """The Watch service of one member, with all its streams and watches."""
+    """The streams and watches of one keyspace on one node."""
 
-    def __init__(self, member: Member, progress_interval: Duration, limits: WatchLimits | None = None) -> None:
+    def __init__(
+        self, keyspace: ServedKeyspace, progress_interval: Duration, limits: WatchLimits | None = None
+    ) -> None:
+        member = keyspace.member
         self.member: Final = member
-        self.keyspace = ""  # The name of a sharded keyspace; "": the default one.
+        self.keyspace: Final = keyspace
         self.progress_interval: Final = max(progress_interval, MIN_PROGRESS_INTERVAL)
         self.streams: Final[dict[WatchStream, None]] = {}
         self.limits: Final = limits or WatchLimits()
@@ -89,6 +92,7 @@ class Watch:
         self._observe()
         member.access.on_change.append(self._permissions_changed)
         member.on_stop.append(self._stop)
+        member.watches.append(self)
 
     def _observe(self) -> None:
         """Pass all changes of the state to `watchers` from now on."""
@@ -107,7 +111,7 @@ class Watch:
     def begin(self, stream: WatchStream) -> WatchStream:
         """Serve this stream."""
         self.streams[stream] = None
-        self.member.require_leader(stream.call, stream.end)
+        self.keyspace.streams[stream.call] = stream.end
         return stream
 
     def schedule(self) -> None:
@@ -163,20 +167,15 @@ class Watch:
             stream.call.attempt(stream.cancel_forbidden_watches)
 
     def _stop(self) -> None:
-        self._end_streams(SERVER_STOPPED)
         while self.pinned:  # A view would keep the store open.
             self.pinned.popitem()[1].release()
 
-    def _end_streams(self, refusal: Refusal) -> None:
-        for stream in list(self.streams):
-            stream.end(refusal)
-
-    def close(self, refusal: Refusal) -> None:
-        """End all streams with this error. The service is not used afterwards."""
-        self._end_streams(refusal)
-        if self._stop in self.member.on_stop:  # Otherwise, the service is already closed.
-            self.member.access.on_change.remove(self._permissions_changed)
-            self.member.on_stop.remove(self._stop)
+    def close(self) -> None:
+        """Detach the watches of a deleted keyspace from the node."""
+        self.member.access.on_change.remove(self._permissions_changed)
+        self.member.on_stop.remove(self._stop)
+        self.member.watches.remove(self)
+        self.member.served.default.watch.events_sent += self.events_sent  # Their sum is a counter.
 
     def _revision(self) -> int:
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
@@ -240,6 +239,7 @@ class WatchStream:
         self._service: Final = service
         self._watchers: Final = service.watchers
         self._member: Final = service.member
+        self._keyspace: Final = service.keyspace
         self.call: Final = call
         self._next_id = 0
         self._timer: Timer | None = None
@@ -290,7 +290,7 @@ class WatchStream:
     def _close(self) -> None:
         self._ended = True
         self._service.streams.pop(self, None)
-        self._member.forget_stream(self.call)
+        self._keyspace.streams.pop(self.call, None)
         if self._timer is not None:
             self._timer.cancel()
         self._watchers.cancel_progress(self)
@@ -303,7 +303,7 @@ class WatchStream:
         access = self._member.access
         user = access.identify_for_long(self.call.head, self.call.client_name)
         if isinstance(user, Caller):
-            user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._service.keyspace) or user
+            user = access.read_refusal_now(user, ask.key or b"\0", ask.range_end, self._keyspace.name) or user
         if not isinstance(user, Caller):
             self._refuse(cancel_reason(user))
             return
@@ -312,7 +312,7 @@ class WatchStream:
             self._refuse(objection)
             return
         size = WATCH_OVERHEAD_BYTES + len(ask.key) + len(ask.range_end)
-        if self._service.watch_bytes + size > MAX_WATCH_BYTES:
+        if sum([each.watch_bytes for each in self._member.watches]) + size > MAX_WATCH_BYTES:
             self._refuse(TOO_MANY_WATCHES)
             return
         if not number:
@@ -324,7 +324,7 @@ class WatchStream:
         view = EventFilter(kinds.NOPUT not in ask.filters, kinds.NODELETE not in ask.filters, ask.prev_kv)
         interval = interval_of(ask.key, ask.range_end)
         watch = StreamWatch(number, interval, view, ask.start_revision, revision, self, ask, size, user)
-        self._send(self._member.packer.header(revision) + pack_watch_id(number) + CREATED)
+        self._send(self._keyspace.packer.header(revision) + pack_watch_id(number) + CREATED)
         if self._ended:
             return
         self.watches[number] = watch
@@ -336,13 +336,13 @@ class WatchStream:
 
     def _refuse(self, reason: str) -> None:
         """Answer that the watch was created and canceled at once, as etcd does."""
-        self._send(refused_watch(self._member.packer.header(self._service.newest_revision), reason))
+        self._send(refused_watch(self._keyspace.packer.header(self._service.newest_revision), reason))
 
     def _cancel(self, number: int) -> None:
         watch = self.watches.get(number)
         if watch is not None:
             self._remove_watch(watch)
-            self._send(self._member.packer.header(self._watchers.revision) + pack_watch_id(number) + CANCELED)
+            self._send(self._keyspace.packer.header(self._watchers.revision) + pack_watch_id(number) + CANCELED)
 
     def cancel_forbidden_watches(self) -> None:
         """Cancel the watches whose users have lost the permission to read their range."""
@@ -350,13 +350,13 @@ class WatchStream:
         for watch in list(self.watches.values()):
             start, stop = watch.interval
             end = OPEN_END if stop is None else stop
-            refusal = None if watch.ended else refusal_now(watch.user, start, end, self._service.keyspace)
+            refusal = None if watch.ended else refusal_now(watch.user, start, end, self._keyspace.name)
             if refusal is not None:
                 self._cancel_with(watch, cancel_reason(refusal))
 
     def _cancel_with(self, watch: StreamWatch, reason: str) -> None:
         self._remove_watch(watch)
-        self._send(canceled_watch(self._member.packer.header(self._watchers.revision), watch.id, reason))
+        self._send(canceled_watch(self._keyspace.packer.header(self._watchers.revision), watch.id, reason))
 
     def _remove_watch(self, watch: StreamWatch) -> None:
         if self.watches.pop(watch.id, None) is not None:
@@ -401,7 +401,7 @@ class WatchStream:
                 self._cancel_with(watcher, PREVIOUS_TOO_LARGE.format(batch.changes[-1].revision))
                 return 0
             events = b"".join(_events(batch, view))
-            made = batch.packed[view] = self._member.packer.header(batch.revision), events
+            made = batch.packed[view] = self._keyspace.packer.header(batch.revision), events
         header, packed = made
         if not packed:
             return 0
@@ -429,13 +429,13 @@ class WatchStream:
         """
         assert isinstance(watcher, StreamWatch), "a stream gets events only for its own watches"
         self._watchers.cancel_progress(watcher)
-        header = self._member.packer.header(0)
+        header = self._keyspace.packer.header(0)
         self._send(header + pack_watch_id(watcher.id) + CANCELED + b"(" + varint(revision))
 
     # Progress notifications.
 
     def _send_progress(self, number: int, revision: int) -> None:
-        self._send(self._member.packer.header(revision) + pack_watch_id(number))
+        self._send(self._keyspace.packer.header(revision) + pack_watch_id(number))
 
     def _schedule_progress(self) -> None:
         host, every = self._member.host, self._service.progress_interval

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.database.commands import HistoryPage, KeyValue
-from ostraka.database.watches.watch import BeforeHistory, ChangeBatch, EventFilter, Watcher
+from ostraka.database.watches.watch import BeforeHistory, ChangeBatch, EventFilter, Watcher, WatchLimits
 from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import StorageError
 from ostraka.model.ids import Duration
@@ -15,45 +14,8 @@ from ostraka.model.machine import Change
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.change_feed import ChangeFeed
 from ostraka.node.keyspaces.pulled_feed import PulledFeed
-from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
-from ostraka.server.services.watch.service import PATH, Watch, WatchStream
-from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Receiver
-
-if TYPE_CHECKING:
-    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-
-
-class KeyspaceWatches:
-    """Passes each stream to the watches of its keyspace."""
-
-    def __init__(self, default: Watch) -> None:
-        self._default: Final = default
-        self._watches: Final[dict[str, ShardedWatch]] = {}  # By keyspace. Each is created for its first stream.
-
-    def register(self, methods: Methods) -> None:
-        methods.stream(PATH, self.open)
-
-    def open(self, rpc: Rpc) -> Receiver:
-        """Serve a new stream."""
-        return (self._default if rpc.keyspace is None else self.of(rpc.keyspace)).open(rpc.call)
-
-    def of(self, keyspace: OpenKeyspace) -> ShardedWatch:
-        """The watches of a keyspace that is not deleted."""
-        name = keyspace.keyspace.name
-        if name not in self._watches:
-            self._watches[name] = ShardedWatch(self._default.member, keyspace, self._default.progress_interval)
-            keyspace.on_deleted.append(partial(self._end, name))
-        return self._watches[name]
-
-    def _end(self, name: str) -> None:
-        """End all watches of a deleted keyspace."""
-        watch = self._watches.pop(name)
-        watch.close((Status.NOT_FOUND, f"ostraka: the keyspace {name} was deleted"))
-        for each in list(watch.inner):
-            each.tell(None)
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.services.watch.service import Watch, WatchStream
 
 
 class InnerWatch:
@@ -62,10 +24,11 @@ class InnerWatch:
     full = False
 
     def __init__(
-        self, watch: ShardedWatch, keys: Interval, revision: int, changed: Callable[[Sequence[Change] | None], None]
+        self, watch: Watch, keys: Interval, revision: int, changed: Callable[[Sequence[Change] | None], None]
     ) -> None:
         """Call `changed` with all changes after this revision; with None if some are lost, so that it must read."""
-        self._watch: Final = watch
+        assert isinstance(watch, ShardedWatch), "callers in the default keyspace observe its group"
+        self._watch: Final[ShardedWatch] = watch
         self._changed: Final = changed
         self._watcher: Final = Watcher(keys, EventFilter(), 0, revision, self)
         watch.inner[self] = None
@@ -81,7 +44,7 @@ class InnerWatch:
         self._watch.member.host.clock.call_soon(lambda: self._changed(changes) if self in self._watch.inner else None)
 
     def deliver(self, watcher: Watcher, batch: ChangeBatch) -> int:
-        self.tell(batch.changes)
+        self.tell(batch.changes if batch.long is None else None)  # A long revision has only samples.
         return 0
 
     def compacted(self, watcher: Watcher, revision: int) -> None:
@@ -91,14 +54,22 @@ class InnerWatch:
 class ShardedWatch(Watch):
     """The watches of one keyspace."""
 
-    def __init__(self, member: Member, keyspace: OpenKeyspace, progress_interval: Duration) -> None:
-        self._keyspace: Final = keyspace
+    def __init__(self, keyspace: ServedKeyspace, progress_interval: Duration, limits: WatchLimits) -> None:
+        self._keyspace: Final = keyspace.sharded
         self.inner: Final[dict[InnerWatch, None]] = {}
         self._feed: ChangeFeed | PulledFeed
         self._observed: list[Group] = []  # The replicas that the feed observes; none for a `PulledFeed`.
         self._is_new_feed = True  # The feed has not reached the revision of the watches yet.
-        super().__init__(member, progress_interval)
-        self.keyspace = keyspace.keyspace.name
+        self._progress, self._progress_at = (0, 0), 0  # See `waiting_time`.
+        super().__init__(keyspace, progress_interval, limits)
+
+    def waiting_time(self) -> Duration:
+        """The time for which watches have lacked changes, and got none. Call this regularly."""
+        now, watchers = self.member.host.clock.now(), self.watchers
+        progress = watchers.revision, self.events_sent
+        if progress != self._progress or (watchers.revision >= self._keyspace.revision and not watchers.slow_count):
+            self._progress, self._progress_at = progress, now
+        return now - self._progress_at
 
     def _observe(self) -> None:
         self._keyspace.on_changed.append(self._replicas_changed)
@@ -132,6 +103,8 @@ class ShardedWatch(Watch):
         return bool(self.streams or self.watchers.count)
 
     def begin(self, stream: WatchStream) -> WatchStream:
+        if not self.streams:
+            self._progress_at = self.member.host.clock.now()
         super().begin(stream)
         self.schedule()
         return stream

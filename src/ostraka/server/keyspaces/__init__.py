@@ -1,0 +1,1 @@
+"""The keyspaces that a node serves: their interface, and its two implementations."""

@@ -1,0 +1,162 @@
+"""The default keyspace: one group has all its keys, leases and users, and each change is one command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from ostraka.api import etcd
+from ostraka.api.packing import Packer
+from ostraka.database.commands import (
+    Command,
+    CommitDone,
+    Failure,
+    HasTransactions,
+    LeaseList,
+    ListLeases,
+    Range,
+    RangeDone,
+    ReadCurrent,
+    RegisterSession,
+    ReserveKeys,
+)
+from ostraka.database.commits import needs_space
+from ostraka.database.error_messages import NO_TRANSACTIONS_YET
+from ostraka.database.mvcc import decode_pair
+from ostraka.database.watches.watch import WatchLimits
+from ostraka.model.consistency import CONSISTENCY, Consistency
+from ostraka.model.ids import Duration
+from ostraka.model.machine import TableView
+from ostraka.node.group import Group
+from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.kv.default import DefaultKV, propose_write, request_of
+from ostraka.server.kv.levels import Levels
+from ostraka.server.kv.transactions import check_commit
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.catching_up import RUN, reads_local_state
+from ostraka.server.rpc.commands import execute, read_index_for_root
+from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.steps import CallRefused, Propose, ReadIndex, Result, Steps, Wait
+from ostraka.server.services.cluster.hashing import KeyspaceHash, hash_history, hash_state
+from ostraka.server.services.cluster.snapshot import Source, StartBackup
+from ostraka.server.services.leases.renewals import LeaseRenewals
+from ostraka.server.services.locks.election import Election, Observer
+from ostraka.server.services.locks.lock_queue import LockWaiter
+from ostraka.server.services.watch.service import Watch
+from ostraka.translation.refusals import NO_SPACE, Refusal
+from ostraka.translation.transactions import commit_of, granted_keys, reserve_response
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import RequestHead
+
+NO_SESSION: Final[Refusal] = (
+    Status.INVALID_ARGUMENT,
+    "ostraka: the call names no sharded keyspace, and a commit in the default one needs a session: add the metadata of "
+    "ostraka.v1.Sessions, and on a stream also a positive number to each commit; nothing was done",
+)
+
+
+class DefaultKeyspace(ServedKeyspace):
+    """The default keyspace on one node. A data node has only its catalog, and forwards the calls."""
+
+    def __init__(
+        self, member: Member, reservations: Reservations, progress_interval: Duration, limits: WatchLimits | None
+    ) -> None:
+        renewals = LeaseRenewals(member.host, member.group, member.request_timeout)
+        super().__init__(member, "", DefaultKV(member, reservations), renewals)
+        self._reservations: Final = reservations
+        self._levels: Final = Levels(member)
+        self._has_version = False
+        self._watch: Final = Watch(self, progress_interval, limits)
+
+    @property
+    def packer(self) -> Packer:
+        return self.member.packer
+
+    def read(self, rpc: Rpc, query: Range) -> Steps[RangeDone | Failure]:
+        yield ReadIndex()
+        refusal = self.member.access.read_refusal(rpc.call, query.key, query.range_end)
+        return self.member.read(query) if refusal is None else Failure(*refusal)
+
+    def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
+        if isinstance(command, RegisterSession):
+            return (yield Propose(command))
+        return (yield from execute(rpc, command))
+
+    def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
+        ask = etcd.CommitRequest.FromString(message)
+        check_commit(ask)
+        command, number, is_streamed = commit_of(ask), ask.number, rpc.call.head.path == RUN
+        request = request_of(rpc, command)
+        if not request.client or (is_streamed and number < 1):
+            raise CallRefused(NO_SESSION)
+        self._require_version()
+        if needs_space(command) and self.member.lacks_space(rpc.call, rpc.size):
+            raise CallRefused(NO_SPACE)
+        if is_streamed:
+            request = replace(request, number=number, acked=number - 1)
+        propose_write(rpc, self._reservations, command, request, CommitDone)
+        return None
+
+    def reserve(self, rpc: Rpc, ask: Any, command: ReserveKeys) -> Steps[Result]:
+        self._require_version()
+        done = yield from execute(rpc, command)
+        if isinstance(done, Failure):
+            return done
+        yield Wait(partial(self._reservations.when_granted, command.id), has_timeout=False)
+        member = self.member  # During the wait, the user may have lost permissions, or a mirror may have begun.
+        keys = [key for key in granted_keys(command) if member.access.read_refusal(rpc.call, key) is None]
+        revision, rows = member.read(ReadCurrent([] if self._levels.is_incomplete(rpc.call.head) else keys))
+        return reserve_response(member.packer, revision, pairs=[decode_pair(row) for row in rows if row is not None])
+
+    def _require_version(self) -> None:
+        """Refuse at once, with an error that clients retry. After a wait here, they could not know the outcome."""
+        if not self._has_version:
+            self._has_version = self.member.read(HasTransactions())
+            if not self._has_version:
+                raise CallRefused(NO_TRANSACTIONS_YET, error="NotExecuted")
+
+    def lacks_space(self, rpc: Rpc, size: int) -> bool:
+        return self.member.lacks_space(rpc.call, size)
+
+    def table_of(self, key: bytes) -> TableView | None:
+        return self.member.group.table
+
+    @property
+    def watch(self) -> Watch:
+        return self._watch
+
+    def waiter(self, rpc: Rpc, place: tuple[Any, ...]) -> LockWaiter:
+        return LockWaiter(*place)
+
+    def observer(self, election: Election, rpc: Rpc) -> Observer:
+        return Observer(election, rpc)
+
+    def leases(self, rpc: Rpc) -> Steps[LeaseList | Failure]:
+        yield ReadIndex()
+        found: LeaseList = self.member.read(ListLeases())
+        refusal = self.member.access.leases_refusal(rpc.call, found.ids) if self.member.access.enabled else None
+        return found if refusal is None else Failure(*refusal)
+
+    def replicas(self) -> list[Group]:
+        return [self.member.group]
+
+    def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
+        return hash_state(rpc) if revision is None else hash_history(rpc, revision)
+
+    def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:
+        if rpc.call.head.metadata.get(CONSISTENCY) == Consistency.LINEARIZABLE:
+            yield from read_index_for_root(rpc)
+        return start
+
+    def is_behind(self, head: RequestHead) -> bool:
+        return self.member.group.read_waiters.is_behind and (head.path == RUN or reads_local_state(head))
+
+    def has_leader(self) -> bool:
+        return self.member.group.leader != 0
+
+    def is_stalled(self, path: str) -> bool:
+        return not self.member.has_leader

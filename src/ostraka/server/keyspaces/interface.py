@@ -1,0 +1,196 @@
+"""The list of a node's keyspaces, and the interface through which services, checks and probes use each of them.
+
+Reasons: docs/decisions/0047-one-list-of-keyspaces.md.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from ostraka.api.packing import Packer
+from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.database.commands import Command, Failure, LeaseId, LeaseList, Range, RangeDone, ReserveKeys
+from ostraka.model.machine import TableView
+from ostraka.node.group import Group
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.keyspaces.routes import Done
+from ostraka.server.rpc.steps import Result, Steps
+from ostraka.translation.refusals import NO_LEADER, Refusal, suspended
+from ostraka.transport.http2.headers import RequestHead
+
+if TYPE_CHECKING:
+    from ostraka.server.kv.keyspace import KeyspaceKV
+    from ostraka.server.rpc.calls import Call, Rpc
+    from ostraka.server.rpc.member import Member
+    from ostraka.server.services.cluster.hashing import KeyspaceHash
+    from ostraka.server.services.cluster.snapshot import Source, StartBackup
+    from ostraka.server.services.leases.renewals import LeaseRenewals
+    from ostraka.server.services.locks.election import Election, Observer
+    from ostraka.server.services.locks.lock_queue import LockWaiter
+    from ostraka.server.services.watch.service import Watch
+
+_STREAMS: Final = [path for path, method in METHODS.items() if method.server_streaming]
+
+
+def requires_leader(head: RequestHead) -> bool:
+    return head.metadata.get("hasleader") == "true"
+
+
+class ServedKeyspace(ABC):
+    """A keyspace on one node. Each method that shows or changes data checks the permissions of its call."""
+
+    def __init__(self, member: Member, name: str, kv: KeyspaceKV, renewals: LeaseRenewals) -> None:
+        self.member: Final = member
+        self.name: Final = name  # As in permissions, "" stands for the default keyspace.
+        self.kv: Final = kv
+        self.renewals: Final = renewals
+        self.streams: Final[dict[Call, Callable[[Refusal], None]]] = {}  # Each with the function that ends it.
+
+    @property
+    def sharded(self) -> OpenKeyspace:
+        """The groups and the coordinator, for code behind this interface."""
+        raise AssertionError("the keyspace is not sharded")
+
+    @property
+    @abstractmethod
+    def packer(self) -> Packer:
+        """Packs replies with the keyspace's term in their headers."""
+
+    # Reads and writes, beside those of `kv`.
+
+    @abstractmethod
+    def read(self, rpc: Rpc, query: Range) -> Steps[RangeDone | Failure]:
+        """Read a few keys linearizably."""
+
+    @abstractmethod
+    def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
+        """Execute a command on leases, locks or sessions. Returns its reply, which may be a `Failure`."""
+
+    @abstractmethod
+    def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
+        """Commit an interactive transaction if the keys that it has read are unchanged."""
+
+    @abstractmethod
+    def reserve(self, rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
+        """Reserve the keys of a transaction, and answer when it may read them."""
+
+    @abstractmethod
+    def lacks_space(self, rpc: Rpc, size: int) -> bool:
+        """True if a call that adds this many bytes must be refused. Otherwise they count for the quota."""
+
+    @abstractmethod
+    def table_of(self, key: bytes) -> TableView | None:
+        """The table with this key, if this node has it."""
+
+    # Watches, locks and leases.
+
+    @property
+    @abstractmethod
+    def watch(self) -> Watch: ...
+
+    @abstractmethod
+    def waiter(self, rpc: Rpc, place: tuple[Any, ...]) -> LockWaiter:
+        """A new place in a lock's queue, from the arguments of `LockWaiter`. Raises CallRefused."""
+
+    @abstractmethod
+    def observer(self, election: Election, rpc: Rpc) -> Observer: ...
+
+    @abstractmethod
+    def leases(self, rpc: Rpc) -> Steps[LeaseList | Failure]: ...
+
+    def check_renewal(self, rpc: Rpc, lease: LeaseId, done: Done) -> None:
+        """Check the permissions for a lease's keys that `AccessControl` can't see. `done` gets a `Failure` or None."""
+        done(None, None)
+
+    # Hashes and backups.
+
+    @abstractmethod
+    def replicas(self) -> list[Group]:
+        """This node's replicas of the keyspace's groups."""
+
+    @abstractmethod
+    def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
+        """Hash the keys at a revision, 0 being the present one. None: hash the whole state."""
+
+    @abstractmethod
+    def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:
+        """Choose the state of a backup, and return the function that starts it."""
+
+    # Health.
+
+    def suspension(self) -> Refusal | None:
+        """The refusal of calls while another history puts the keyspace's data in doubt, or None."""
+        host = self.member.host
+        return suspended(host.suspension) if host.suspension and (host.suspends_all or self.name) else None
+
+    def refusal(self) -> Refusal | None:
+        """The reason why this node serves no call on the keyspace, or None."""
+        return None
+
+    @abstractmethod
+    def is_behind(self, head: RequestHead) -> bool:
+        """True if a call could show an older state than this node has shown before its start."""
+
+    def catch_up(self) -> Steps[None]:
+        """Ask other nodes for what a call that `is_behind` lacks. Local replicas catch up by themselves."""
+        yield from ()
+
+    def knows_permissions(self) -> bool:
+        """False if the keyspace requires newer users and roles than this node has."""
+        return True
+
+    @abstractmethod
+    def has_leader(self) -> bool:
+        """False if calls that require a leader are refused."""
+
+    @abstractmethod
+    def is_stalled(self, path: str) -> bool:
+        """True if this method's streams have been cut off from the keyspace for `Member.leader_timeout`."""
+
+    def check_streams(self) -> None:
+        """End the streams that would otherwise go silent. As in etcd, only those that require a leader need one."""
+        refusal = self.suspension() or self.refusal()
+        if refusal is not None:
+            self.end_streams(refusal)
+        elif self.streams and (stalled := [path for path in _STREAMS if self.is_stalled(path)]):
+            for call, end in list(self.streams.items()):
+                if call.head.path in stalled and requires_leader(call.head):
+                    call.attempt(end, NO_LEADER)
+
+    def end_streams(self, refusal: Refusal) -> None:
+        for call, end in list(self.streams.items()):
+            call.attempt(end, refusal)
+
+
+class ServedKeyspaces:
+    """All keyspaces of a node."""
+
+    def __init__(self, default: ServedKeyspace, serve: Callable[[OpenKeyspace], ServedKeyspace]) -> None:
+        self.default: Final = default
+        self._serve: Final = serve
+        self._sharded: Final[dict[OpenKeyspace, ServedKeyspace]] = {}
+
+    def get(self, name: str) -> ServedKeyspace | None:
+        """The sharded keyspace of this name, if it is open."""
+        keyspaces = self.default.member.keyspaces
+        opened = None if keyspaces is None else keyspaces.get(name)
+        return None if opened is None else self._sharded.get(opened) or self._add(opened)
+
+    def named_by(self, head: RequestHead) -> ServedKeyspace:
+        return self.get(head.metadata.get(KEYSPACE, "")) or self.default
+
+    def all(self) -> list[ServedKeyspace]:
+        """The default keyspace, and then the others."""
+        keyspaces = self.default.member.keyspaces
+        opened = [] if keyspaces is None else keyspaces.open()
+        return [self.default, *[self._sharded.get(each) or self._add(each) for each in opened]]
+
+    def _add(self, opened: OpenKeyspace) -> ServedKeyspace:
+        def forget() -> None:
+            del self._sharded[opened]
+
+        self._sharded[opened] = self._serve(opened)
+        opened.on_deleted.append(forget)
+        return self._sharded[opened]

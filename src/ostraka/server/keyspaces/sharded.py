@@ -1,0 +1,225 @@
+"""A sharded keyspace: its coordinator executes each call as a work on the groups, wherever their replicas are."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from ostraka.api.packing import Packer
+from ostraka.database.commands import (
+    Command,
+    Compact,
+    Failure,
+    LeaseGrant,
+    LeaseId,
+    LeaseList,
+    LeaseTimeToLive,
+    Range,
+    RangeDone,
+    RegisterSession,
+    ReserveKeys,
+    Txn,
+)
+from ostraka.database.error_messages import COMPACTED, CORRUPT, FUTURE_REVISION
+from ostraka.database.etcd_enums import PermissionKind
+from ostraka.database.mirror.steps import is_write
+from ostraka.database.txn import has_puts
+from ostraka.errors import NotExecuted
+from ostraka.model.consistency import CONSISTENCY, Consistency
+from ostraka.model.machine import TableView
+from ostraka.node.group import Group
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.keyspaces.routes import Done
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.kv.sharded import ShardedKV, reply_of
+from ostraka.server.kv.sharded_commands import caller_of, using_leases, work_of
+from ostraka.server.kv.sharded_pages import hash_keys
+from ostraka.server.kv.transactions import commit_sharded, reserve_sharded
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.catching_up import RANGE, RUN, WATCH, reads_local_state
+from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps, Wait
+from ostraka.server.services.cluster.hashing import KeyspaceHash
+from ostraka.server.services.cluster.snapshot import Source, StartBackup
+from ostraka.server.services.leases.renewals import LeaseRenewals
+from ostraka.server.services.locks.election import Election, Observer, ShardedObserver
+from ostraka.server.services.locks.lock_queue import LockWaiter
+from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
+from ostraka.server.services.watch.sharded import ShardedWatch
+from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
+from ostraka.sharding import steps
+from ostraka.sharding.commands import ListHeldRanges, Snapshot
+from ostraka.sharding.permissions import permitted
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.steps import Work
+from ostraka.translation.elections import OBSERVE
+from ostraka.translation.refusals import NO_SPACE, Refusal
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.http2.headers import RequestHead
+
+_AS_ROOT: Final = Compact(0)  # A command that needs the role root.
+_packer: Final = lru_cache(maxsize=64)(Packer)
+
+
+class ShardedKeyspace(ServedKeyspace):
+    """A sharded keyspace on one node."""
+
+    def __init__(self, member: Member, opened: OpenKeyspace) -> None:
+        renewals = LeaseRenewals(member.host, opened, member.request_timeout)
+        super().__init__(member, opened.keyspace.name, ShardedKV(member), renewals)
+        self._opened: Final = opened
+        self._ledger: Final = opened.keyspace.ledger
+        self._watch: ShardedWatch | None = None  # Made on demand, since its feed costs time for each write.
+        opened.on_deleted.append(self._deleted)
+
+    def _deleted(self) -> None:
+        self.end_streams((Status.NOT_FOUND, f"ostraka: the keyspace {self.name} was deleted"))
+        if self._watch is not None:
+            self._watch.close()
+
+    def _permitted(self, rpc: Rpc, needs: Command, begin: Callable[[], Work[Any]]) -> Steps[Any]:
+        """Run a work that only reads, with users and roles that the ledger still accepts. Raises CallRefused."""
+        done = yield from reply_of(rpc, needs, lambda version: permitted(self._ledger, version, begin()))
+        if isinstance(done, Failure):
+            raise CallRefused(done)
+        return done
+
+    @property
+    def sharded(self) -> OpenKeyspace:
+        return self._opened
+
+    @property
+    def packer(self) -> Packer:
+        return _packer(self.member.cluster_id, self.member.id, self._opened.ledger.epoch)
+
+    def read(self, rpc: Rpc, query: Range) -> Steps[RangeDone | Failure]:
+        return self.execute(rpc, query)
+
+    def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
+        if isinstance(command, RegisterSession):
+            return (yield from reply_of(rpc, Txn(), partial(work_of, rpc, None, command)))
+        if is_write(command):
+            rpc.begin_write()
+        needs_space = isinstance(command, LeaseGrant) or (isinstance(command, Txn) and has_puts(command))
+        if needs_space and self.lacks_space(rpc, rpc.size):
+            return Failure(*NO_SPACE)
+        return (yield from reply_of(rpc, command, lambda version: work_of(rpc, caller_of(rpc), command, version)))
+
+    def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
+        return commit_sharded(rpc, message)
+
+    def reserve(self, rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
+        return reserve_sharded(rpc, ask, command)
+
+    def lacks_space(self, rpc: Rpc, size: int) -> bool:
+        member, keyspace = self.member, self._opened.keyspace
+        assert member.keyspaces is not None, "it has this keyspace"
+        placer = member.keyspaces.placer
+        if member.quota and not placer.can_move(keyspace) and member.exceeds_quota(rpc.call, size):
+            return True
+        return placer.lacks_space(keyspace, member.full_members)
+
+    def table_of(self, key: bytes) -> TableView | None:
+        now = self._opened.snapshot_now()
+        group = None if now is None else self._opened.groups.get(owner_of(now.ranges, key, now.timestamp))
+        return None if group is None else group.table
+
+    @property
+    def watch(self) -> ShardedWatch:
+        if self._watch is None:
+            default = self.member.served.default.watch
+            self._watch = ShardedWatch(self, default.progress_interval, default.limits)
+        return self._watch
+
+    def waiter(self, rpc: Rpc, place: tuple[Any, ...]) -> LockWaiter:
+        if self.lacks_space(rpc, rpc.size):
+            raise CallRefused((Status.UNKNOWN, NO_SPACE[1]))
+        if self.member.fence.alarms:
+            raise CallRefused((Status.UNKNOWN, CORRUPT.message))
+        return ShardedWaiter(rpc, *place)
+
+    def observer(self, election: Election, rpc: Rpc) -> Observer:
+        return ShardedObserver(election, rpc)
+
+    def leases(self, rpc: Rpc) -> Steps[LeaseList | Failure]:
+        return self._permitted(rpc, LeaseTimeToLive(0), partial(_list_leases, rpc))
+
+    def check_renewal(self, rpc: Rpc, lease: LeaseId, done: Done) -> None:
+        self._opened.run(using_leases(rpc, caller_of(rpc), (lease,), None), done, rpc.call.abort)
+
+    def replicas(self) -> list[Group]:
+        return list(self._opened.groups.values())
+
+    def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
+        snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.snapshot)
+        held = yield Coordinate(steps.ask(self._ledger, ListHeldRanges()))
+        at = revision or snapshot.timestamp
+        if not 0 < at <= snapshot.timestamp:
+            raise CallRefused(FUTURE_REVISION if at > 0 else COMPACTED)
+        crc = yield from hash_keys(rpc, at)
+        return KeyspaceHash(crc, snapshot.timestamp, held.compacted or -1)
+
+    def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:
+        snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.complete_snapshot)
+        at = snapshot.timestamp
+        if self._opened.holds(snapshot):
+            return partial(start, keyspace=(self._ledger, at))
+        return partial(KeyspaceBackup, self._opened, at, "export_keyspace", ("", "0", str(at)))
+
+    def refusal(self) -> Refusal | None:
+        if self._opened.is_deleted:  # A new one may have the same name.
+            return Status.NOT_FOUND, f"ostraka: the keyspace {self.name} was deleted; nothing was done"
+        checks = self._opened.checks
+        return (Status.FAILED_PRECONDITION, f"ostraka: {checks.refusal()}") if checks.tears else None
+
+    def is_behind(self, head: RequestHead) -> bool:
+        opened = self._opened
+        if self.member.group.read_waiters.is_behind and reads_local_state(head):  # That group has the users.
+            return True
+        if opened.is_deleted or opened.checks.tears:  # Their groups never catch up.
+            return False
+        if head.path == WATCH:  # A watch begins at the revision that this node knows.
+            is_known = opened.ledger.has_been_current and opened.snapshot_now() is not None
+            return opened.is_behind or opened.may_be_torn or not is_known
+        return (
+            head.path in (RANGE, RUN)
+            and (opened.is_behind or not opened.ledger.has_been_current)
+            and head.metadata.get(CONSISTENCY) != Consistency.EVENTUAL
+        )
+
+    def catch_up(self) -> Steps[None]:
+        if self._opened.ledger.local() is None:
+            try:
+                yield Wait(self._opened.ledger.read_index, has_timeout=False)
+            except NotExecuted:
+                return
+
+    def has_leader(self) -> bool:
+        if self._opened.contacts.silence(self._ledger) >= self.member.leader_timeout:
+            return False
+        return self.member.has_leader or self.knows_permissions()
+
+    def knows_permissions(self) -> bool:
+        return self._opened.ledger.last_snapshot().permissions <= self.member.access.state.version
+
+    def is_stalled(self, path: str) -> bool:
+        if not self.has_leader():
+            return True
+        # A group that is down must not end leases, nor watches that go on without it.
+        timeout, contacts = self.member.leader_timeout, self._opened.contacts
+        if path not in (WATCH, OBSERVE) or self._watch is None or self._watch.waiting_time() < timeout // 2:
+            return False
+        return max([contacts.silence(group) for group in self._opened.keyspace.data]) >= timeout
+
+    def end_streams(self, refusal: Refusal) -> None:
+        super().end_streams(refusal)
+        for inner in [] if self._watch is None else self._watch.inner:
+            inner.tell(None)  # Waiters for locks read again, and get the error.
+
+
+def _list_leases(rpc: Rpc) -> Work[LeaseList | Failure]:
+    caller = caller_of(rpc)
+    found = yield from rpc.sharded.coordinator.leases.all()
+    refused: Failure | None = yield from using_leases(rpc, caller, found.ids, None, PermissionKind.READ)
+    return refused or found

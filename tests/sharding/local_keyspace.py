@@ -6,6 +6,7 @@ import random
 
 from ostraka.consensus.raft import RAFT
 from ostraka.database.commands import COMMAND_VERSION, Keyspace
+from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
@@ -17,6 +18,7 @@ from ostraka.node.keyspaces.sharded import machines
 from ostraka.node.keyspaces.step_runner import StepRunner
 from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
 from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.steps import Signal, Start, Together, Wait
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.node.scripted import ManualClock, ManualDisk, ManualNetwork
@@ -55,6 +57,7 @@ class LocalKeyspace:
         for group in self.groups.values():
             routes.to(group.id).add_replica(group)
         self.runner = StepRunner(routes)
+        self._run = self.runner.run
         self.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 1)
         self.syncs = 0
         self.advance(3 * SECOND)  # Elect leaders.
@@ -92,7 +95,7 @@ class LocalKeyspace:
     def start(self, work):
         """Run a work. Its result or error is appended to the returned list when it ends."""
         results = []
-        self.runner.run(work, lambda result, error: results.append(error or result))
+        self._run(work, lambda result, error: results.append(error or result))
         return results
 
     def finish(self, *started):
@@ -108,6 +111,35 @@ class LocalKeyspace:
     def run(self, work):
         """Run a work to its end, and return its result."""
         return self.finish(self.start(work))[0]
+
+    def silence(self, group):
+        """Let a group answer no step, like one without a majority. Returns a function that ends this."""
+        is_silent, run = True, self.runner.run
+
+        def without_group(work):
+            act, value = work.send, None
+            while True:
+                try:
+                    step = act(value)
+                except StopIteration as end:
+                    return end.value
+                if isinstance(step, Together):
+                    step = Together(tuple(map(without_group, step.works)))
+                elif isinstance(step, Start):
+                    step = Start(without_group(step.work))
+                elif is_silent and getattr(step, "group", None) == group:
+                    step = Wait(Signal())
+                try:
+                    act, value = work.send, (yield step)
+                except OstrakaError as error:
+                    act, value = work.throw, error
+
+        def heal():
+            nonlocal is_silent
+            is_silent = False
+
+        self._run = lambda work, done: run(without_group(work), done)
+        return heal
 
     def locks(self):
         """The transactions with locks in each data group."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from ostraka.database import error_messages
@@ -21,6 +23,7 @@ from ostraka.sharding.commands import (
     Drop,
     ExpireLeases,
     Freeze,
+    KeyRange,
     Leased,
     Outcome,
     Prepare,
@@ -31,8 +34,11 @@ from ostraka.sharding.commands import (
     Terms,
     TxnId,
     Write,
+    encode,
 )
-from ostraka.sharding.groups import registry
+from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.groups import lease_spans, registry
+from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.permissions import require
 from ostraka.sharding.recovery import propose
 
@@ -131,7 +137,7 @@ def test_late_commands_do_not_concern_a_new_lease_with_the_same_id():
 
 def test_the_end_finds_a_committed_key_that_is_no_version_yet(keyspace):
     locked = keyspace.run(propose(RIGHT, Prepare(DEAD, 1, (), (Write(b"y", Leased(b"", 7), 0),))))
-    keyspace.run(propose(LEDGER, DecideOnTerms(DEAD, ((RIGHT, locked.index),), terms=Terms((7,)))))
+    keyspace.run(propose(LEDGER, DecideOnTerms(DEAD, ((RIGHT, locked.index),), terms=Terms((7,), sizes=((7, 51),)))))
     keyspace.run(keyspace.coordinator.leases.revoke(7))
     assert values(keyspace) == {}
 
@@ -253,3 +259,44 @@ def test_a_commit_that_missed_its_lease_is_not_executed_by_a_late_attempt(keyspa
     with pytest.raises(Conflict):
         keyspace.run(keyspace.coordinator.commit(start, (), writes, b"request"))
     assert "b" not in values(keyspace)
+
+
+@pytest.mark.parametrize("is_batched", [False, True])
+def test_a_group_that_is_down_stops_only_the_leases_with_keys_there(keyspace, is_batched, monkeypatch):
+    monkeypatch.setattr(leases, "MAX_LEASES_TOGETHER", 2)
+    puts = [Put(name, b"", lease) for lease, name in enumerate((b"w", b"x", b"y", b"b", b"c"), 10)]
+    for put in puts:
+        grant(keyspace, put.lease)
+    works = [keyspace.coordinator.execute(put) for put in puts]
+    assert together(keyspace, *works) if is_batched else list(map(keyspace.run, works))
+    keyspace.advance(SECOND)
+    heal = keyspace.silence(RIGHT)
+    forbidden = KeyRange(b"", b"c"), KeyRange(b"d", b"")  # For a user with the prefix `c`.
+    assert keyspace.run(keyspace.coordinator.leases.keys((14,), forbidden, 0)) == []
+    assert keyspace.run(keyspace.coordinator.leases.keys((13,), forbidden, 0)) == [(b"b", 13)]
+    assert keyspace.run(keyspace.coordinator.leases.revoke(14)).revision
+    assert lead(keyspace, 3) == [{b"b"}]
+    heal()
+    assert {b"a", b"z"} in lead(keyspace, 8) and values(keyspace) == {}
+
+
+@pytest.mark.parametrize("versions", [(12, 13), (13, 12), (13, 12, 13)], ids=str)
+def test_a_lease_loses_the_keys_that_it_got_without_spans(versions):
+    keyspace = LocalKeyspace()
+    grant(keyspace, 7)
+    for life, version in enumerate(versions, 2):
+        keyspace.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, life, lambda version=version: version)
+        together(keyspace, keyspace.coordinator.execute(Put(b"z%d" % life, b"", 7)))
+        batch = [each for each in keyspace.proposed if isinstance(each, DecideBatch) and each.leases][-1]
+        assert (type(batch) is DecideBatch) == (version == 12)
+    keyspace.run(keyspace.coordinator.leases.revoke(7))
+    assert values(keyspace) == {}
+
+
+def test_the_spans_of_a_lease_are_short_and_contain_all_its_keys():
+    dice, names, spans = Random(1), [], ()
+    for _ in range(200):
+        names.append(dice.choice((b"a/", b"z/", b"b" + b"\xff" * 200, b"\xff" * 200)) + dice.randbytes(2))
+        spans = lease_spans.joined(spans + lease_spans.spans_by_lease([(names[-1], Leased(b"", 7))])[7])
+        assert all(any(contains(span, name) for span in spans) for name in names)
+    assert len(encode(spans)) < 500 and not any(contains(span, b"m") for span in spans)

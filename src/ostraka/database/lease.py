@@ -17,7 +17,7 @@ rows can be rebuilt from the history, so the digest leaves them out.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import Final
 
 import msgspec
@@ -186,8 +186,11 @@ class Leases:
         known = self._by_id.get(lease)
         return known is not None and known.deadline <= now
 
-    def due(self, now: ClusterTime, limit: int) -> tuple[tuple[LeaseId, ...], bool]:
-        """At most `limit` leases whose deadline has come, the earliest first; and True if there may be more."""
+    def due(self, now: ClusterTime, limit: int, ending: Container[LeaseId] = ()) -> tuple[tuple[LeaseId, ...], bool]:
+        """At most `limit` leases whose deadline has come, the earliest first; and True if there may be more.
+
+        `ending`: leases to omit from now on.
+        """
         heap, by_id = self._heap, self._by_id
         found: dict[LeaseId, ClusterTime] = {}
         checks = MAX_HEAP_CHECKS
@@ -195,7 +198,7 @@ class Leases:
             checks -= 1
             _, lease = heapq.heappop(heap)
             known = by_id.get(lease)
-            if known is None or lease in found:
+            if known is None or lease in found or lease in ending:
                 continue  # The lease was revoked; or it was granted again after that, and has two entries.
             if known.deadline <= now:
                 found[lease] = known.deadline

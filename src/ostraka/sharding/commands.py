@@ -77,6 +77,12 @@ class KeyRange(NamedTuple):
     end: bytes
 
 
+ALL_KEYS: Final = (KeyRange(b"", b""),)
+
+Spans = tuple[KeyRange, ...]
+"""Ranges that contain all keys of a lease, in their order: see `groups.lease_spans`."""
+
+
 class Leased(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A value with a lease. `value` None: delete the key only if it has this lease. Since command version 12."""
 
@@ -155,6 +161,7 @@ class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
     session: SessionRequest | None = None  # This request must be new.
     result: Response | Failure | None = None  # The session stores this as its reply, with the commit timestamp.
     sizes: tuple[tuple[LeaseId, int], ...] = ()  # The size of the keys that each lease gets. It must have room.
+    spans: dict[LeaseId, Spans] | None = None  # The spans of these keys. None below command version 13.
 
 
 class DecideOnTerms(Decide, frozen=True, tag=15):
@@ -213,6 +220,12 @@ class DecideBatch(Command, frozen=True, tag=13):
     own: tuple[Part, ...]  # The parts in the ledger's own ranges, as in `PrepareAndDecide`.
     requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
     leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...] = ()  # Each with the places and the size of its puts.
+
+
+class DecideBatchWithSpans(DecideBatch, frozen=True, tag=35):
+    """A `DecideBatch` with the `Terms.spans` of its leases. Since command version 13."""
+
+    spans: dict[LeaseId, Spans] | None = None
 
 
 class AddGroup(Command, frozen=True, tag=14):
@@ -701,10 +714,11 @@ class LeaseState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     deadline: ClusterTime
     ending: Timestamp
     size: LeaseSize = LeaseSize()  # It is omitted in the list of all leases.
+    spans: Spans = ALL_KEYS  # They are omitted there, too.
 
 
 class ReadDueLeases(msgspec.Struct, frozen=True, gc=False):
-    """List up to `limit` leases that are due at this time, and as many that are ending. Answer: `DueLeases`."""
+    """List up to `limit` alive leases that are due at this time, and as many ending ones. Answer: `DueLeases`."""
 
     now: ClusterTime
     limit: int
@@ -901,7 +915,7 @@ encode: Final = msgspec.msgpack.Encoder().encode
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
-_RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | BeginSession
+_RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
 _LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve | ReserveKeys

@@ -74,7 +74,7 @@ class Coordinator:
         self.ledger: Final = ledger
         self.data = tuple(data)  # The groups that this node knows. The ledger may know more, or fewer.
         self.attempts: Final = Attempts(ledger, node, life, version, now)
-        self.leases: Final = Leases(ledger, self.attempts.run_on_terms)
+        self.leases: Final = Leases(ledger, self.attempts.run_on_terms, self.attempts.knows)
         self._memory: Final = memory or ReadMemory()
         self._executor: Final = Executor(ledger, self.attempts, self.leases, self._memory)
         self._committer: Final = Committer(ledger, self.attempts, self.leases, self._memory)

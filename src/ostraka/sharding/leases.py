@@ -1,7 +1,7 @@
 """Leases of a sharded keyspace. The ledger has their deadlines, and each data group knows its own keys of each.
 
 A lease ends in two steps. First, the ledger records that it is *ending*, and commits no more puts with it. So its keys
-can be listed. Then one transaction deletes them in all groups, and removes the lease. If the node of the first step
+can be listed. Then one transaction deletes them in their groups, and removes the lease. If the node of the first step
 dies, the ledger's leader does the second one.
 
 A transaction has a limited size, so a lease has one, too. The ledger adds up its puts, and refuses them above a limit.
@@ -14,10 +14,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from ostraka.database import results
 from ostraka.database.commands import (
+    VERSION_13,
     Failure,
     LeaseGrant,
     LeaseGranted,
@@ -35,6 +37,7 @@ from ostraka.database.error_messages import RESULTS_TOO_LARGE
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
 from ostraka.sharding.commands import (
+    ALL_KEYS,
     Answered,
     CorrectLeaseSize,
     DueLeases,
@@ -54,10 +57,12 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.groups import overlay, registry
+from ostraka.sharding.groups.lease_spans import spans_by_lease
+from ostraka.sharding.groups.locks import intersection
 from ostraka.sharding.permissions import PermissionsChanged, permitted
-from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot, wait_for_versions
+from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, fresh_snapshot, wait_for_versions
 from ostraka.sharding.recovery import RETRY_PAUSE, propose
-from ostraka.sharding.routing import parts_by_owner, parts_of
+from ostraka.sharding.routing import parts_by_owner, parts_of, pieces_of
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of
 
 MAX_LEASES_TOGETHER: Final = 500
@@ -70,20 +75,30 @@ EXPIRY_INTERVAL: Final[Duration] = 250 * MILLISECOND
 FULL_PAUSE: Final[Duration] = 3 * SECOND
 """The time for which a node refuses puts with a full lease, before it counts the keys again."""
 
-ALL_KEYS: Final = (KeyRange(b"", b""),)
 
 Attempt = Callable[[Snapshot, Timestamp, Sequence[Write], Terms], Work[Reply]]
 """Runs one attempt of a transaction without reads, with this first start. Returns its outcome, or its refusal."""
 
 
+class _EndQueue:
+    def __init__(self) -> None:
+        self.leases: Final[dict[LeaseId, None]] = {}
+        self.is_served = False
+
+
 class Leases:
     """The works of one coordinator on leases. `version` is that of users and roles: see `permissions`."""
 
-    def __init__(self, ledger: GroupId, attempt: Attempt) -> None:
+    def __init__(self, ledger: GroupId, attempt: Attempt, knows: Callable[[int], bool]) -> None:
+        """`knows`: tells whether all nodes know a command version."""
+        self._knows: Final = knows
         self._ledger: Final = ledger
         self._attempt: Final = attempt
         self._is_expiring = False
         self._seen_ending: set[LeaseId] = set()  # The leases that were ending at the last check.
+        # The leases that this node has to end, by the groups that may have their keys. A group that is down then stops
+        # only its own queues.
+        self._queues: Final[dict[frozenset[GroupId], _EndQueue]] = {}
         self._counting: Final[set[LeaseId]] = set()
         self._full: Final[set[LeaseId]] = set()
 
@@ -133,7 +148,10 @@ class Leases:
         """The keys of leases in these ranges, sorted. If they have more than `max_bytes`, some may be missing."""
         while True:
             snapshot = yield from fresh_snapshot(self._ledger)
-            parts = parts_by_owner(snapshot.ranges, ranges, (), bytes)
+            states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+            # A lease that is missing may have ended after the snapshot. Then its keys are gone by now.
+            wanted = intersection([span for each in states.values() for span in each.spans], ranges)
+            parts = parts_by_owner(snapshot.ranges, wanted, (), bytes)
             found = yield from all_of(
                 [self._keys_in(group, snapshot, ReadLeaseKeys(leases, owned, max_bytes)) for group, owned, _ in parts]
             )
@@ -167,6 +185,17 @@ class Leases:
                 return reply
 
     # ---- The size of leases ------------------------------------------------------------------------------------------
+
+    def terms(self, leases: tuple[LeaseId, ...], writes: Sequence[Write]) -> Terms:
+        """The terms of a transaction that names these leases."""
+        if not leases:
+            return Terms()
+        sizes = dict.fromkeys(leases, 0)
+        for write in writes:
+            if isinstance(write.value, Leased) and write.value.lease in sizes:
+                sizes[write.value.lease] += overlay.DELETED_KEY_BYTES + len(write.key)
+        spans = spans_by_lease([(each.key, each.value) for each in writes]) if self._knows(VERSION_13) else None
+        return Terms(leases, sizes=tuple(sizes.items()), spans=spans)
 
     def find_room(self, terms: Terms) -> Work[bool]:
         """Count the keys of the leases that the ledger takes for full. False: one of them really is."""
@@ -207,8 +236,15 @@ class Leases:
 
     def expire(self) -> Work[None]:
         """Begin to end the leases that are due. The node that leads the ledger calls this every second."""
-        if not self._is_expiring and (yield Ask(self._ledger, ReadDueLeases(0, 0))).total:
+        found: DueLeases = yield Ask(self._ledger, ReadDueLeases(0, sys.maxsize))
+        if found.total and not self._is_expiring:
             yield Start(self._keep_expiring(SECOND))
+        slow, self._seen_ending = self._seen_ending.intersection(found.ending), set(found.ending)
+        abandoned = sorted(slow.difference(*[each.leases for each in self._queues.values()]))
+        for first in range(0, len(abandoned), MAX_LEASES_TOGETHER):
+            yield from self._enqueue(tuple(abandoned[first : first + MAX_LEASES_TOGETHER]))
+            yield Pause(0)
+        yield from self._serve_queues()
 
     def _keep_expiring(self, left: Duration) -> Work[None]:
         """End some leases. Continue in a new work, with its own time limit, if more are due within the time `left`."""
@@ -216,10 +252,10 @@ class Leases:
         try:
             now = yield from self._expire_due(())  # The entry also lets cluster time advance in an idle keyspace.
             found: DueLeases = yield Ask(self._ledger, ReadDueLeases(now, MAX_LEASES_TOGETHER))
-            abandoned, self._seen_ending = self._seen_ending.intersection(found.ending), set(found.ending)
-            if found.due or abandoned:
+            if found.due:
                 yield from self._expire_due(found.due)
-                yield from self._end(tuple(sorted({*found.due, *abandoned})))
+                yield from self._enqueue(found.due)
+                yield from self._serve_queues()
             if not found.more:
                 left -= EXPIRY_INTERVAL
                 if not left or not (yield Ask(self._ledger, ReadDueLeases(now + left, 1))).due:
@@ -234,6 +270,34 @@ class Leases:
         reply = yield from propose(self._ledger, ExpireLeases(leases))
         assert isinstance(reply, EntryTime), f"the ledger answered an expiry with {reply}"
         return reply.now
+
+    def _enqueue(self, leases: tuple[LeaseId, ...]) -> Work[None]:
+        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+        for lease, state in states.items():
+            if state.ending:
+                groups = frozenset([group for span in state.spans for group, _ in pieces_of(snapshot.ranges, span)])
+                self._queues.setdefault(groups, _EndQueue()).leases[lease] = None
+
+    def _serve_queues(self) -> Work[None]:
+        for groups, queue in list(self._queues.items()):
+            if not queue.is_served:
+                yield Start(self._serve(groups, queue))
+
+    def _serve(self, groups: frozenset[GroupId], queue: _EndQueue) -> Work[None]:
+        """End the first leases of a queue, and go on in a new work. After an error, the next `expire` goes on."""
+        some = tuple(islice(queue.leases, MAX_LEASES_TOGETHER))
+        queue.is_served = True
+        try:
+            yield from self._end(some)
+        finally:
+            queue.is_served = False
+        for lease in some:
+            del queue.leases[lease]
+        if queue.leases:
+            yield Start(self._serve(groups, queue))
+        else:
+            del self._queues[groups]
 
     def _end(self, leases: tuple[LeaseId, ...]) -> Work[Timestamp]:
         """Delete the keys of those of these leases that are ending, and remove them. Returns the revision after it."""
@@ -266,17 +330,6 @@ class Leases:
 def leases_of(command: Operation) -> tuple[LeaseId, ...]:
     """The leases that the puts of a command name."""
     return tuple(sorted({part.lease for part in parts_of(command) if isinstance(part, Put) and part.lease}))
-
-
-def sizes_of(leases: tuple[LeaseId, ...], writes: Sequence[Write]) -> tuple[tuple[LeaseId, int], ...]:
-    """The `Terms.sizes` of a transaction that names these leases."""
-    if not leases:
-        return ()
-    sizes = dict.fromkeys(leases, 0)
-    for write in writes:
-        if isinstance(write.value, Leased) and write.value.lease in sizes:
-            sizes[write.value.lease] += overlay.DELETED_KEY_BYTES + len(write.key)
-    return tuple(sizes.items())
 
 
 def _size(keys: list[tuple[bytes, LeaseId]]) -> int:

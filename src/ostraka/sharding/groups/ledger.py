@@ -40,6 +40,7 @@ from ostraka.sharding.commands import (
     CorrectLeaseSize,
     Decide,
     DecideBatch,
+    DecideBatchWithSpans,
     DecideIfPermitted,
     DecideOnTerms,
     Done,
@@ -270,7 +271,9 @@ class Ledger(GroupMachine):
         """Commit a batch. Transactions without a request id and without keys in this `shard` cost nothing."""
         first, skipped = self._state.clock + 1, set(command.skipped)
         for lease, places, size in command.leases:
-            if not self._registry.attach(lease, size):
+            if not self._registry.attach(
+                lease, size, command.spans if isinstance(command, DecideBatchWithSpans) else None
+            ):
                 skipped.update(places)
         own = {part.place: part for part in command.own}
         for place in sorted({*own, *command.requests} - skipped):
@@ -475,6 +478,7 @@ class LedgerShard(GroupMachine):
             **self._shard.commands,
             PrepareAndDecide: self._prepare_and_decide,
             DecideBatch: self._decide_batch,
+            DecideBatchWithSpans: self._decide_batch,
             ReserveKeys: self._notify,
         }
 

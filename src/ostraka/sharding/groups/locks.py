@@ -6,7 +6,7 @@ whole, so nobody can create a key in it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -50,6 +50,16 @@ def merged(ranges: Iterable[KeyRange]) -> list[KeyRange]:
         elif found[-1].end and (not keys.end or keys.end > found[-1].end):
             found[-1] = KeyRange(found[-1].start, keys.end)
     return found
+
+
+def intersection(some: Iterable[KeyRange], others: Sequence[KeyRange]) -> list[KeyRange]:
+    """The keys that are in both lists of ranges."""
+    return [
+        KeyRange(max(one.start, other.start), min(one.end or other.end, other.end or one.end))
+        for one in some
+        for other in others
+        if overlap(one, other)
+    ]
 
 
 def _intervals(reads: Iterable[KeyRange]) -> list[Interval]:

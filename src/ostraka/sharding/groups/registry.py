@@ -2,6 +2,7 @@
 
 Rows, by their first byte:
     a lease  the `LeaseSize` of a lease that has had keys
+    b lease  its `Spans`, unless it has got keys without them
     l lease  as in `database.lease`; the data groups have the rows `k` of their keys
     e lease  the timestamp since which a lease is ending
     s        the rows of `database.sessions` follow this byte
@@ -9,6 +10,7 @@ Rows, by their first byte:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
@@ -23,6 +25,7 @@ from ostraka.model.ids import ClusterTime, Index
 from ostraka.model.machine import Table
 from ostraka.model.requests import Entry, Request
 from ostraka.sharding.commands import (
+    ALL_KEYS,
     Answered,
     CorrectLeaseSize,
     DueLeases,
@@ -30,12 +33,14 @@ from ostraka.sharding.commands import (
     LeaseState,
     ReadDueLeases,
     SessionRequest,
+    Spans,
     Terms,
     Timestamp,
     encode,
 )
 from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.execution import committed_at
+from ostraka.sharding.groups.lease_spans import joined
 from ostraka.sharding.groups.machine import TableSection
 
 MAX_LEASE_BYTES = 8 << 20
@@ -48,6 +53,7 @@ LEASE_FULL: Final = Failure(
 )
 
 _decode_size: Final = msgspec.msgpack.Decoder(LeaseSize).decode
+_decode_spans: Final[Callable[[bytes], Spans]] = msgspec.msgpack.Decoder(Spans).decode
 _decode_result: Final = msgspec.msgpack.Decoder(Response | Failure).decode
 
 
@@ -97,13 +103,14 @@ class Registry:
         if terms.grant is not None:
             self._leases.grant(terms.grant.id, terms.grant.ttl, self._now)
         for lease, size in terms.sizes:
-            self.attach(lease, size)
+            self.attach(lease, size, terms.spans)
         for lease in terms.revoked:
             self._begin_end(lease, timestamp)
         for lease in dict.fromkeys(terms.emptied):
             self._leases.remove(lease)
             self._table.delete(_ending_key(lease))
             self._table.delete(_size_key(lease))
+            self._table.delete(_spans_key(lease))
             del self._ending[lease]
         if terms.session is not None:
             result = terms.result or error_messages.REPLY_DISCARDED
@@ -115,11 +122,15 @@ class Registry:
     def is_alive(self, lease: LeaseId) -> bool:
         return self._leases.get(lease) is not None and lease not in self._ending
 
-    def attach(self, lease: LeaseId, size: int) -> bool:
-        """Count keys of this size for a lease. False: it can't get them."""
+    def attach(self, lease: LeaseId, size: int, spans: dict[LeaseId, Spans] | None) -> bool:
+        """Count keys of this size for a lease, and extend its spans. False: it can't get them."""
         known = self._size(lease)
         if not (self.is_alive(lease) and has_room(known, size)):
             return False
+        if spans is None:
+            self._table.delete(_spans_key(lease))
+        else:
+            self._table.put(_spans_key(lease), encode(joined(self._spans(lease) + spans.get(lease, ()))))
         self._table.put(
             _size_key(lease), encode(LeaseSize(known.since or self._index, known.added + size, known.removed))
         )
@@ -133,6 +144,12 @@ class Registry:
     def _size(self, lease: LeaseId) -> LeaseSize:
         row = self._table.get(_size_key(lease))
         return LeaseSize() if row is None else _decode_size(row)
+
+    def _spans(self, lease: LeaseId) -> Spans:
+        row = self._table.get(_spans_key(lease))
+        if row is None:
+            return () if self._table.get(_size_key(lease)) is None else ALL_KEYS
+        return _decode_spans(row)
 
     def renew(self, lease: LeaseId) -> int:
         """Returns the TTL, or 0 if the lease is not alive."""
@@ -152,7 +169,11 @@ class Registry:
         """The answer to `ReadLeases`."""
         return {
             lease: LeaseState(
-                known.ttl, known.deadline, self._ending.get(lease, 0), self._size(lease) if leases else LeaseSize()
+                known.ttl,
+                known.deadline,
+                self._ending.get(lease, 0),
+                self._size(lease) if leases else LeaseSize(),
+                self._spans(lease) if leases else (),
             )
             for lease in (self._leases.by_deadline() if leases is None else leases)
             if (known := self._leases.get(lease)) is not None
@@ -160,7 +181,7 @@ class Registry:
 
     def due(self, query: ReadDueLeases) -> DueLeases:
         ending = tuple(islice(self._ending, query.limit))
-        return DueLeases(*self._leases.due(query.now, query.limit), ending, len(self._leases))
+        return DueLeases(*self._leases.due(query.now, query.limit, self._ending), ending, len(self._leases))
 
     # ---- Sessions ----------------------------------------------------------------------------------------------------
 
@@ -189,6 +210,10 @@ def _as_request(request: SessionRequest) -> Request:
 
 def _ending_key(lease: LeaseId) -> bytes:
     return b"e" + row_key(lease)[1:]
+
+
+def _spans_key(lease: LeaseId) -> bytes:
+    return b"b" + row_key(lease)[1:]
 
 
 def _size_key(lease: LeaseId) -> bytes:

@@ -75,7 +75,7 @@ class Attempts:
         self._version: Final = version
         self._known_version = 0
         self.queues: Final = KeyQueues()
-        self.batches: Final = Batches(ledger, self.new_txn, now)
+        self.batches: Final = Batches(ledger, self.new_txn, now, self.knows)
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.

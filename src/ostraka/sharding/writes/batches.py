@@ -12,7 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ostraka.database.commands import LeaseId
+from msgspec.structs import asdict
+
+from ostraka.database.commands import VERSION_13, LeaseId
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.sharding.commands import (
@@ -22,6 +24,7 @@ from ostraka.sharding.commands import (
     BatchPrepared,
     Decide,
     DecideBatch,
+    DecideBatchWithSpans,
     Leased,
     Outcome,
     OwnedRange,
@@ -33,6 +36,7 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
+from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
@@ -81,10 +85,17 @@ class _Batch:
 class Batches:
     """The batches of one coordinator."""
 
-    def __init__(self, ledger: GroupId, new_txn: Callable[[Timestamp], TxnId], now: Callable[[], Instant]) -> None:
+    def __init__(
+        self,
+        ledger: GroupId,
+        new_txn: Callable[[Timestamp], TxnId],
+        now: Callable[[], Instant],
+        knows: Callable[[int], bool],
+    ) -> None:
         self._ledger: Final = ledger
         self._new_txn: Final = new_txn
         self._now: Final = now
+        self._knows: Final = knows
         self._next: _Batch | None = None  # The batch that takes new tickets.
         self._under_way = 0  # The number of tickets in batches that have begun.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
@@ -221,6 +232,9 @@ class Batches:
             {place: each.request for place, each in tickets.items() if each.request[0]},
             _places_by_lease(tickets),
         )
+        if command.leases and self._knows(VERSION_13):
+            values = [pair for each in tickets.values() for pair in each.values.items()]
+            command = DecideBatchWithSpans(**asdict(command), spans=spans_by_lease(values))
         batch.outcome = None
         for ticket in tickets.values():
             ticket.is_in_doubt = True

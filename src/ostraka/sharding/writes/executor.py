@@ -9,6 +9,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
 from ostraka.database import results
 from ostraka.database.commands import (
     VERSION_12,
@@ -41,14 +43,13 @@ from ostraka.sharding.commands import (
     Prepare,
     SessionRequest,
     Snapshot,
-    Terms,
     Timestamp,
     Write,
     encode,
 )
 from ostraka.sharding.groups.execution import LIMIT_ERRORS, committed_at, is_plain, with_revision
 from ostraka.sharding.groups.registry import LEASE_FULL
-from ostraka.sharding.leases import Leases, leases_of, sizes_of
+from ostraka.sharding.leases import Leases, leases_of
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
     MAX_MOVE_PAUSE,
@@ -171,7 +172,7 @@ class Executor:
                 return response
             read = ()
         is_stored = session is not None and len(encode(response)) <= results.MAX_STORED_RESULT_BYTES
-        terms = Terms(leases, session=session, result=response if is_stored else None, sizes=sizes_of(leases, writes))
+        terms = replace(self._leases.terms(leases, writes), session=session, result=response if is_stored else None)
         txn = self._attempts.new_txn(snapshot.timestamp)
         attempt = self._attempts.run(txn, first_start, prepares(snapshot, txn, first_start, read, writes), b"", terms)
         reply = yield from with_room_for(writes, attempt, share)

@@ -36,7 +36,6 @@ from ostraka.sharding.commands import (
     ReadOutcomes,
     ReadRequest,
     Snapshot,
-    Terms,
     Timestamp,
     TooLate,
     Value,
@@ -46,7 +45,7 @@ from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.locks import is_one_key, merged, range_of
 from ostraka.sharding.groups.registry import LEASE_FULL
 from ostraka.sharding.groups.sorted_keys import SortedKeys
-from ostraka.sharding.leases import Leases, sizes_of
+from ostraka.sharding.leases import Leases
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
     MAX_MOVE_PAUSE,
@@ -168,7 +167,7 @@ class Committer:
         """Begin new attempts until one succeeds, or it is clear that none can succeed."""
         pause = MOVE_PAUSE
         leases = tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)}))
-        terms = Terms(leases, sizes=sizes_of(leases, writes))
+        terms = self._leases.terms(leases, writes)
         while True:
             txn = self._attempts.new_txn(start)
             reply = yield from self._attempts.run(

@@ -13,7 +13,6 @@ from ostraka.database import error_messages, mvcc
 from ostraka.database.deletions import steps
 from ostraka.database.deletions.view import without_hidden
 from ostraka.database.digest import TrackedTable, digest_of
-from ostraka.database.machine import Database
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
@@ -150,12 +149,6 @@ def test_the_steps_write_the_same_rows_as_a_cluster_with_older_members():
     finish(new)
     assert new.database.read(reply, new.table) == done
     assert list(new.table.scan(b"a", b"x")) == list(old.table.scan(b"a", b"x"))
-
-
-def test_members_that_may_lie_hide_no_keys():
-    store = filled()
-    store.database = Database(store.table, byzantine=True)
-    assert store.do(c.DeleteRange(*ALL)).deleted == len(KEYS)
 
 
 def test_no_command_reads_all_keys_of_a_deletion():

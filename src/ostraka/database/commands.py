@@ -287,6 +287,13 @@ class LeaseExpire(Command, frozen=True, tag=13):
     ids: tuple[LeaseId, ...] = ()
 
 
+class LeasesOver(Command, frozen=True, tag=130):
+    """With PBFT: by its submitter's clock, these leases have had no renewal for a whole TTL. Since version 13."""
+
+    ids: tuple[LeaseId, ...]
+    applied: Unsigned  # The last entry that the submitter has seen.
+
+
 class LeaseTimeToLive(Command, frozen=True, tag=14):
     """Read a lease's remaining time. This read goes through the log, since the cluster time is in the entries."""
 
@@ -1064,7 +1071,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 
 
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
-_LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeaseTimeToLive
+_LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeasesOver | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
 _NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked
 _CheckCommand = SetAlarm | CompareStates | ReportHash

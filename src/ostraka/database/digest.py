@@ -5,10 +5,10 @@ Departs:  a row's key and size alone decide whether a piece ends with it: on ave
           give the same pieces, independent of earlier contents, and most changes affect one piece.
 Evidence: tests/database/test_digest.py compares incrementally updated pieces with pieces computed from scratch.
 
-The rows `c`, `d` and `k` can be rebuilt from the history `h`, so the digest leaves them out.
+The rows `c`, `d`, `e` and `k` can be rebuilt from the history `h`, so the digest leaves them out.
 
-The history grows only at its end. Its new rows are hashed when a digest is requested, so puts cost nothing extra. Rows
-that are overwritten (leases, sessions, members, the row `z`), and history rows that a compaction removes, are written
+New rows at the end of the history are hashed when a digest is requested, so puts cost nothing extra. Rows
+that are overwritten (leases, sessions, members, the row `z`), and all other changes of the history, are written
 through `TrackedTable`, which remembers their previous content.
 
 The sums of the history's pieces are also stored, in the row `SAVED_HISTORY`. So the first digest after a start reads
@@ -67,14 +67,15 @@ class TrackedTable:
         self.written: set[bytes] | None = None  # See `catalog.TakeWrittenKeys`.
 
     def put(self, key: bytes, value: bytes) -> None:
-        self._track(key)
+        self.track(key)
         self.table.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        self._track(key)
+        self.track(key)
         self.table.delete(key)
 
-    def _track(self, key: bytes) -> None:
+    def track(self, key: bytes) -> None:
+        """Remember a row that is about to change."""
         if self.written is not None:
             self.written.add(key)
         if self.previous_rows is not None and key not in self.previous_rows:
@@ -142,10 +143,11 @@ class StateDigest:
         else:
             new_ends = []
             for key, old in table.previous_rows.items():
+                if self._history_counted_to <= key < _HISTORY[1]:
+                    continue  # These rows are included below.
                 new = table.get(key)
                 ended = False
-                # History rows from `_history_counted_to` on are not included yet.
-                if old is not None and not self._history_counted_to <= key < _HISTORY[1]:
+                if old is not None:
                     self._piece_of(key).add(-len(key) - len(old), -row_hash(key, old))
                     ended = ends_a_piece(key, old)
                 if new is not None:
@@ -181,10 +183,14 @@ class StateDigest:
         pieces, state = self._pieces[: self._find(_HISTORY[1]) + 1], self._state()
         size = sum([piece.size for piece in pieces])
         saved = self._saved_bytes if self._saved_at == state.compact_revision else 0
-        if state.sweep_from is None and size - saved > MAX_UNSAVED_BYTES:
+        if state.sweep_from is None and size - saved > MAX_UNSAVED_BYTES and not self._is_deleting():
             sums = [(piece.upto, piece.size, piece.sum.to_bytes(SUM_BYTES, "big")) for piece in pieces]
             self._table.table.put(SAVED_HISTORY, _encode((state.compact_revision, self._history_counted_to, sums)))
             self._saved_at, self._saved_bytes = state.compact_revision, size
+
+    def _is_deleting(self) -> bool:
+        """True if a large deletion will still add rows in the middle of the history: see `database.deletions`."""
+        return next(self._table.scan(b"y", b"z"), None) is not None
 
     def _state(self) -> DatabaseState:
         row = self._table.get(STATE_KEY)
@@ -216,9 +222,10 @@ class StateDigest:
     def _split(self, key: bytes) -> Iterator[None]:
         """Split a piece after this key."""
         position = self._find(key)
-        after = self._pieces[position - 1].upto
+        after = self._pieces[position - 1].upto if position else _HISTORY[0]
+        start = _IN_PLACE[0] if after == _HISTORY[1] else after + b"\0"
         piece = DigestPiece(key)
-        for rows in scan_in_slices(self._table.table, max(after + b"\0", _IN_PLACE[0]), key + b"\0"):
+        for rows in scan_in_slices(self._table.table, start, key + b"\0"):
             for each, value in rows:
                 piece.add(len(each) + len(value), row_hash(each, value))
             yield

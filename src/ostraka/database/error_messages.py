@@ -76,6 +76,19 @@ NOT_THE_MEMBER_ITSELF = Failure(
     Code.PERMISSION_DENIED,
     "ostraka: where members may lie, each speaks for itself alone: ask the member that this is about; nothing was done",
 )
+NEEDS_CONSENT = Failure(
+    Code.UNAVAILABLE,
+    "ostraka: with PBFT, this needs the consent of f + 1 voters: send the same request to another one within five "
+    "minutes; nothing was done yet",
+)
+NOT_WITH_PBFT = Failure(
+    Code.UNIMPLEMENTED,
+    "ostraka: PBFT clusters refuse this command, since it trusts a single member; use Raft or Multi-Paxos; nothing was "
+    "done",
+)
+RECORD_TOO_LARGE = Failure(
+    Code.INVALID_ARGUMENT, "ostraka: a member's name and URLs may have at most 8 KiB: shorten them; nothing was done"
+)
 REMOVED = Failure(Code.FAILED_PRECONDITION, "ostraka: this member was removed from the cluster, for ever")
 SESSION_ID_TAKEN = Failure(Code.UNAVAILABLE, "ostraka: no session was begun; try again")
 REQUEST_NOT_NUMBERED = Failure(

@@ -4,8 +4,8 @@ All state is in the table. Its `Context` caches sessions, leases, users, the row
 loaded again when the database gets another table. The rows `c d h` belong to `mvcc`, `k l` to `lease`, `m n zv` to
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
 `buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zp zq` to `placement`, `zn` to `nodes`, and `z zf zg zt` to
-`state`. Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, `e x y` to `deletions`, and
-`zd zi` to `lineage`.
+`state`. Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, `e x y` to `deletions`,
+`zd zi` to `lineage`, `zc zw` to `consent`, and `zx` to `witnesses`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from ostraka.database.cluster import lineage, members
 from ostraka.database.commands import (
     COMMAND_VERSION,
     VERSION_12,
+    VERSION_13,
     Failure,
     ForUser,
     RegisterSession,
@@ -35,7 +36,7 @@ from ostraka.database.sessions import reply_and_user
 from ostraka.database.state import STATE_KEY
 from ostraka.model.machine import Outcome, Table
 from ostraka.model.pieces import digest_of_pieces
-from ostraka.model.requests import KEY_BYTES, Entry, Kind, Request, unpack
+from ostraka.model.requests import KEY_BYTES, Entry, Kind, Members, Request, unpack
 
 UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError)
 _UNKNOWN_COMMAND: Final = encode(error_messages.UNKNOWN_COMMAND)
@@ -57,7 +58,7 @@ class Database:
     def __init__(self, table: Table, byzantine: bool = False, make_application: MakeApplication | None = None) -> None:
         """Load the state from this table, which may be empty. Raises `msgspec.DecodeError` if its rows are damaged.
 
-        `byzantine`: members may lie (PBFT), so a member may submit only commands about itself.
+        `byzantine`: members may lie (PBFT): see `execution.byzantine`.
         `make_application`: None if no program embeds this member.
         """
         self._byzantine = byzantine
@@ -81,11 +82,8 @@ class Database:
         A batch that can't be decoded has no replies. This is the same on all replicas.
         """
         context = self._context_of(table)
-        if entry.kind is Kind.MEMBERS and entry.members is not None:
-            members.apply_configuration(context.tracked, entry.members)
-            context.members_changed = True
-            cluster.remove_alarms_of_former_members(context, entry.members.everyone())
-            handlers.choose(context)
+        if entry.members is not None:
+            self._take_members(entry.members, entry.kind is Kind.MEMBERS)
         before = encode(context.state)
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
         context.notices = []
@@ -99,10 +97,13 @@ class Database:
             context.origin, budget.awaited = batch.origin, awaited is None or len(replies) in awaited
             replies.append([self._execute_once(request) for request in requests])
         context.sessions.save()
+        if context.needs_consent():
+            context.consent.save_members()
         if context.notices or context.members_changed:
             lineage.extend(context.tracked, entry, context.notices)
         if context.application is not None:
-            context.application.end_entry(entry.index, context.state.cluster_version)
+            # With PBFT, the stored objects are part of the certified state, and keep their first format.
+            context.application.end_entry(entry.index, 1 if self._byzantine else context.state.cluster_version)
         if context.state.sweep_from is not None:
             revisions.sweep(context, revisions.SWEEP_CHANGES_PER_ENTRY)
         if (after := encode(context.state)) != before:
@@ -115,6 +116,17 @@ class Database:
         outcome = Outcome(replies, changes, moved, context.notices, deletions.begun, deletions.removed)
         deletions.begun, deletions.removed = [], []
         return outcome
+
+    def _take_members(self, present: Members, are_new: bool) -> None:
+        context = self._context
+        context.consent.members = present
+        if are_new:
+            members.apply_configuration(context.tracked, present)
+            context.members_changed = True
+            cluster.remove_alarms_of_former_members(context, present.everyone())
+            if context.state.cluster_version >= VERSION_13:  # Older members store this only with the next change.
+                context.tracked.put(STATE_KEY, encode(context.state))
+            handlers.choose(context)
 
     def read(self, query: Any, table: Table) -> Any:
         """Answer a query from the applied state: see `queries.answer`."""
@@ -136,6 +148,7 @@ class Database:
         """Rebuild the rows that the digest leaves out."""
         yield from mvcc.rebuild_indexes(table)
         self.load(table)
+        yield from self._context.deletions.rebuild_copies()
 
     def _execute_once(self, request: Request) -> bytes:
         """Execute a request, or return the stored reply if its session has executed it before."""

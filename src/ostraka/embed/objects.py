@@ -141,7 +141,7 @@ class ReplicatedObjects:
         }
         methods = [(each, method) for each in self.objects.values() for method in each.definition.methods.values()]
         self._methods: Final = {method.call_type: (each, method) for each, method in methods}
-        if not byzantine:  # PBFT clusters stay at version 1.
+        if not byzantine:  # PBFT keeps the first format.
             self._methods.update((method.corrected_call_type, (each, method)) for each, method in methods)
         self.awaited: Final[WeakSet[LocalResults]] = WeakSet()  # One for each open request of this member's program.
         self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
@@ -167,7 +167,7 @@ class ReplicatedObjects:
         return replies
 
     def _decode(self, encoded: bytes) -> list[Any]:
-        calls = encoded if self._byzantine else encoded.removeprefix(EXACT)  # PBFT clusters stay at version 1.
+        calls = encoded if self._byzantine else encoded.removeprefix(EXACT)  # PBFT keeps the first format.
         try:
             return self._decode_calls(calls)
         except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.

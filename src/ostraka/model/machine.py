@@ -73,6 +73,8 @@ class Machine(Protocol):
 
         `awaited`: the positions of the batches whose callers wait at this replica; None: all. Large replies to other
         batches may be replaced by an error. This has no effect on the table.
+
+        Where members may lie, each entry has the present `members`, so that the machine can count their consent.
         """
 
     def read(self, query: Any, table: Table) -> Any:

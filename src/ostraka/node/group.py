@@ -431,7 +431,8 @@ class Group(Driver):
             members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members
             self.has_partial_entry = True
             callers = awaited.get(entry.index, _NO_CALLERS)
-            outcome = self.machine.apply(entry, self.table, callers)
+            given = msgspec.structs.replace(entry, members=members) if self.byzantine else entry
+            outcome = self.machine.apply(given, self.table, callers)
             self.has_partial_entry = False
             if not self.byzantine:  # Its checkpoints have digests.
                 self.eras.note(entry, self.meta.epoch)

@@ -11,6 +11,7 @@ confirm only ids, so the id of an added member is a hash of its key and URLs.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from hashlib import blake2b
@@ -21,9 +22,9 @@ import msgspec
 from ostraka.database import error_messages
 from ostraka.database.commands import (
     VERSION_12,
+    VERSION_13,
     AddMember,
     Alarm,
-    ClusterVersion,
     Command,
     Done,
     Failure,
@@ -56,6 +57,7 @@ class MemberAddress(msgspec.Struct, frozen=True, array_like=True, gc=False, forb
     promote: bool = False
 
 
+_VERSION_URL: Final = re.compile(r"version:([0-9]{1,9})")  # See `with_version`.
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Callable[[bytes], Registration] = msgspec.msgpack.Decoder(Registration).decode
 _decode_address: Callable[[bytes], MemberAddress] = msgspec.msgpack.Decoder(MemberAddress).decode
@@ -82,8 +84,14 @@ def address_of(table: Table, member_id: int) -> MemberAddress | None:
 def known_members(table: Table) -> KnownMembers:
     """All registrations, addresses and versions, in the order of ids."""
     addresses = tuple((int.from_bytes(key[1:], "big"), _decode_address(row)) for key, row in table.scan(b"m", b"n"))
-    versions = tuple((int.from_bytes(key[2:], "big"), int(row)) for key, row in table.scan(b"zv", b"zw"))
-    return KnownMembers(tuple(_decode(row) for _, row in table.scan(b"n", b"o")), addresses, versions)
+    versions = {int.from_bytes(key[2:], "big"): int(row) for key, row in table.scan(b"zv", b"zw")}
+    registrations = [_decode(row) for _, row in table.scan(b"n", b"o")]
+    for at, each in enumerate(registrations):
+        urls = each.member.peer_urls
+        if urls and (found := _VERSION_URL.fullmatch(urls[-1])):
+            versions[each.member.id] = int(found[1])
+            registrations[at] = Registration(msgspec.structs.replace(each.member, peer_urls=urls[:-1]), each.disk)
+    return KnownMembers(tuple(registrations), addresses, tuple(sorted(versions.items())))
 
 
 def max_faulty(table: Table) -> int:
@@ -125,11 +133,13 @@ def set_version(table: TrackedTable, command: MemberVersion) -> Done | Failure:
 
 
 def with_version(info: MemberInfo, version: int) -> MemberInfo:
-    """The attributes that a member of a PBFT cluster publishes. They tell if it knows command version 12.
+    """The attributes that a member of a PBFT cluster publishes. They announce its command version.
 
-    Older members refuse `MemberVersion` there. But they store the field `learner`, and neither set nor read it.
+    Older members refuse `MemberVersion` there, and all states must stay equal. But they store two fields that they
+    don't use. An older program also overwrites them at its start, which withdraws the announcement.
     """
-    return msgspec.structs.replace(info, learner=version >= VERSION_12)
+    urls = (*info.peer_urls, f"version:{version}") if version >= VERSION_13 else info.peer_urls
+    return msgspec.structs.replace(info, peer_urls=urls, learner=version >= VERSION_12)
 
 
 def all_know_version_12(table: Table) -> bool:
@@ -146,14 +156,17 @@ def set_initial(table: TrackedTable, command: InitialMembers) -> Done:
     return Done()
 
 
-def add(table: TrackedTable, command: AddMember) -> Done | Failure:
-    """Record the address of a member that is about to be added. Repeating the command has no further effect."""
+def add(table: TrackedTable, command: AddMember, may_share_urls: bool = False) -> Done | Failure:
+    """Record the address of a member that is about to be added. Repeating the command has no further effect.
+
+    `may_share_urls`: it may have the URLs of a present member, which it replaces.
+    """
     address = address_of(table.table, command.id)
     if address is not None and address.status is MembershipStatus.REMOVED:
         return error_messages.MEMBER_NOT_FOUND  # As in etcd: an id is never used again.
     if address is not None and address.status is MembershipStatus.MEMBER:
         return error_messages.MEMBER_EXISTS
-    if _has_url_of_another(table, command.id, command.peer_urls, (MembershipStatus.MEMBER,)):
+    if not may_share_urls and _has_url_of_another(table, command.id, command.peer_urls, (MembershipStatus.MEMBER,)):
         return error_messages.PEER_URLS_EXIST
     _put_address(table, command.id, MemberAddress(command.peer_urls, MembershipStatus.PENDING, command.promote))
     return Done()
@@ -171,7 +184,6 @@ MEMBER_PERMISSIONS: dict[type[Command], Callable[[Any, int], bool]] = {
     UpdateMember: lambda command, by: command.id == by,
     Alarm: lambda command, by: command.member == by,
     MemberVersion: lambda command, by: False,
-    ClusterVersion: lambda command, by: False,  # One faulty member could stop all members of an older version.
 }
 """Checks for PBFT: True if the member `by` may submit this command. A member may change only its own record.
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from ostraka.database import error_messages, lease, mvcc
 from ostraka.database.commands import DeleteDone, DeleteRange, Deleting, Deletion, Put, Reply, Response, TxnDone
 from ostraka.database.deletions.view import VisibleTable, hidden_by, needs_copy
-from ostraka.database.digest import TrackedTable
+from ostraka.database.digest import TrackedTable, scan_in_slices
 from ostraka.model.machine import Table
 
 ROWS_PER_ENTRY = 2_000
@@ -45,6 +45,15 @@ class Deletions:
     def _use(self, pending: Sequence[Deletion]) -> None:
         self.pending = tuple(pending)
         self.table = VisibleTable(self._rows, self.pending) if pending else self._rows
+
+    def rebuild_copies(self) -> Iterator[None]:
+        """Write the rows `e`, which a certified snapshot lacks."""
+        for deletion in [each for each in self.pending if not each.lease]:
+            for rows in scan_in_slices(self._rows, b"c" + deletion.start, b"c" + deletion.stop):
+                for name, row in rows:
+                    if mvcc.revision_of(row) >= deletion.revision:
+                        self._rows.put(b"e" + name[1:], row)
+                yield
 
     # The beginning.
 
@@ -126,8 +135,8 @@ class Deletions:
     def _remove(self, deletion: Deletion, rows: list[bytes], rest: bytes) -> None:
         """Remove the hidden keys with these present rows. The deletion then continues at `rest`."""
         tracked = self._tracked
-        tracked.previous_rows = None  # An incremental digest expects new rows only at the end of the history.
         for sub, row in enumerate(rows, self._next_change(deletion.revision)):
+            tracked.track(b"h" + mvcc.encode_change_id(deletion.revision, sub))  # It is not at the history's end.
             self.removed.append(mvcc.delete_row(self._rows, row, deletion.revision, sub).key)
         after = replace(deletion, start=rest, removed=deletion.removed + len(rows))
         if rest < deletion.stop:

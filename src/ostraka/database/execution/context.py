@@ -10,7 +10,18 @@ from ostraka.database import error_messages, lease
 from ostraka.database.access.auth import AuthState
 from ostraka.database.cluster import keyspaces, members
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
-from ostraka.database.commands import COMMAND_VERSION, RELEASED_VERSIONS, VERSION_12, Command, Done, Failure, Reply
+from ostraka.database.cluster.consent import Consent
+from ostraka.database.cluster.witnesses import Witnesses
+from ostraka.database.commands import (
+    COMMAND_VERSION,
+    RELEASED_VERSIONS,
+    VERSION_12,
+    VERSION_13,
+    Command,
+    Done,
+    Failure,
+    Reply,
+)
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.mirror.steps import MirrorSteps
@@ -42,6 +53,8 @@ class Context:
         self.sessions, self.digest = Sessions(self.tracked), StateDigest(self.tracked)
         self.leases, self.auth = lease.Leases(self.tracked), AuthState(self.tracked)
         self.alarms, self.deletions = Alarms(self.tracked), Deletions(self.tracked)
+        self.consent = Consent(self.tracked)
+        self.witnesses = Witnesses(self.tracked, self.leases, self.consent)
         self.auth.visible_rows = partial(getattr, self.deletions, "table")
         self.mirror = MirrorSteps(self.tracked, self.state, self.leases, self.auth)
         self.application = None if make_application is None else make_application(self.tracked, byzantine)
@@ -62,9 +75,16 @@ class Context:
         self.notices.append(command)
         return Done()
 
+    def needs_consent(self) -> bool:
+        """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.witnesses`."""
+        return self.byzantine and self.state.cluster_version >= VERSION_13
+
     def is_full(self) -> bool:
         """True if commands that need disk space are refused: members lack space, or a client has raised NOSPACE."""
-        reported = len(self.state.full_members) > (members.max_faulty(self.table) if self.byzantine else 0)
+        if self.needs_consent():
+            reported = self.consent.is_enough(self.state.full_members)
+        else:
+            reported = len(self.state.full_members) > (members.max_faulty(self.table) if self.byzantine else 0)
         return reported or self.alarms.has(AlarmKind.NOSPACE)
 
     def alarm_error(self) -> Failure | None:
@@ -77,11 +97,11 @@ class Context:
         return self.state.sweep_from is not None or bool(self.deletions.pending)
 
     def may_hide_keys(self) -> bool:
-        """Older members remove all keys at once. So do those of PBFT, whose clients compare complete replies."""
-        return self.state.cluster_version >= VERSION_12 and not self.byzantine
+        """Older members remove all keys at once."""
+        return self.state.cluster_version >= VERSION_12
 
     def has_transactions(self) -> bool:
-        if self.byzantine:  # PBFT clusters stay at version 1.
+        if self.byzantine and self.state.cluster_version < VERSION_12:  # Release 77ad1288 has them at version 1.
             return self.table.get(USES_TRANSACTIONS_KEY) is not None or members.all_know_version_12(self.table)
         return self.state.cluster_version >= VERSION_12
 

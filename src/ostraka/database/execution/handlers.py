@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, get_args
+from typing import Final, get_args
 
 from ostraka.database import commands, error_messages, txn
 from ostraka.database.access.users import NOBODY
 from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, Command, Failure, Reply
-from ostraka.database.execution import cluster, keys, leases, revisions, users
+from ostraka.database.execution import byzantine, cluster, keys, leases, revisions, users
 from ostraka.database.execution.context import Context, Handler
 from ostraka.database.mirror.steps import is_write
 from ostraka.database.state import USES_TRANSACTIONS_KEY
 from ostraka.errors import NewerFormat
-from ostraka.model.ids import NodeId
 
 _SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
     *get_args(commands.AuthCommand),
@@ -55,7 +53,7 @@ def choose(context: Context) -> None:
     is_fenced = context.alarms.has(AlarmKind.CORRUPT) and context.state.cluster_version >= VERSION_13
     if is_fenced:
         clients |= dict.fromkeys((*get_args(commands.AuthCommand), commands.InKeyspace), _refuse_as_corrupt)
-    context.handlers = _member_handlers(context.byzantine) | clients
+    context.handlers = _member_handlers() | clients
     if context.state.cluster_version >= VERSION_13:
         context.handlers[commands.ChangeRing] = partial(cluster.notify_if_done, buckets.change_ring_of_active_nodes)
     if is_fenced:
@@ -73,12 +71,14 @@ def choose(context: Context) -> None:
         context.auth.unavailable = (
             error_messages.NO_USERS_WITH_PBFT if context.byzantine else error_messages.NO_USERS_YET
         )
-        if not context.byzantine:  # PBFT clusters stay at version 1.
+        if not context.byzantine:  # Earlier releases have replicated objects with PBFT at version 1.
             context.handlers[commands.Calls] = _refuse_unknown
     if context.state.cluster_version < VERSION_12:
         context.handlers |= dict.fromkeys(_SINCE_VERSION_12, _refuse_unknown)
     if context.state.cluster_version < VERSION_13:
         context.handlers[commands.SetForked] = _refuse_unknown
+    if context.byzantine:
+        byzantine.restrict(context)
 
 
 def _client_handlers(full: bool) -> dict[type[Command], Handler]:
@@ -100,9 +100,9 @@ def _client_handlers(full: bool) -> dict[type[Command], Handler]:
     }
 
 
-def _member_handlers(byzantine: bool) -> dict[type[Command], Handler]:
+def _member_handlers() -> dict[type[Command], Handler]:
     """The handlers of the commands that only nodes propose."""
-    handlers: dict[type[Command], Handler] = {
+    return {
         commands.Publish: cluster.publish,
         commands.InitialMembers: partial(cluster.change_members, members.set_initial),
         commands.AddMember: partial(cluster.change_members, members.add),
@@ -118,6 +118,7 @@ def _member_handlers(byzantine: bool) -> dict[type[Command], Handler]:
         commands.RaiseRevision: revisions.raise_revision,
         commands.LeaseRenew: leases.renew,
         commands.LeaseExpire: leases.expire,
+        commands.LeasesOver: _refuse_unknown,
         commands.Alarm: partial(_then_choose, cluster.alarm),
         commands.SetAlarm: partial(_then_choose, cluster.set_alarm),
         **dict.fromkeys((commands.CompareStates, commands.ReportHash), Context.notify),
@@ -140,9 +141,6 @@ def _member_handlers(byzantine: bool) -> dict[type[Command], Handler]:
         **dict.fromkeys((commands.DeleteKeyspace, commands.DeleteClosedKeyspace), cluster.delete_keyspace),
         commands.Calls: _call_application,
     }
-    for kind, is_permitted in members.MEMBER_PERMISSIONS.items() if byzantine else ():
-        handlers[kind] = partial(_execute_if_permitted, is_permitted, handlers[kind])
-    return handlers
 
 
 def _then_choose(execute: Handler, context: Context, command: Command) -> Reply:
@@ -174,15 +172,6 @@ def _call_application(context: Context, command: commands.Calls) -> Reply:
         if context.byzantine:  # A faulty member or client may have sent it, so it must not stop the others.
             return error_messages.UNKNOWN_COMMAND
         raise
-
-
-def _execute_if_permitted(
-    is_permitted: Callable[[Any, NodeId], bool], execute: Handler, context: Context, command: Any
-) -> Reply:
-    """Execute a command about a member if its submitter is permitted to. Used with PBFT, where members may lie."""
-    if context.submitter and is_permitted(command, context.submitter):
-        return execute(context, command)
-    return error_messages.NOT_THE_MEMBER_ITSELF
 
 
 def _execute_unless_write(execute: Handler, context: Context, command: Command) -> Reply:

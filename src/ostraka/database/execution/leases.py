@@ -13,7 +13,11 @@ from ostraka.model.machine import Change
 
 def grant(context: Context, command: commands.LeaseGrant) -> Reply:
     granted = context.leases.grant(command.id, command.ttl, context.now)
-    return granted if isinstance(granted, Failure) else commands.LeaseGranted(context.state.revision, granted.ttl)
+    if isinstance(granted, Failure):
+        return granted
+    if context.needs_consent():
+        context.witnesses.note_grant(command.id, context.index)
+    return commands.LeaseGranted(context.state.revision, granted.ttl)
 
 
 def revoke(context: Context, command: commands.LeaseRevoke) -> Reply:
@@ -23,7 +27,7 @@ def revoke(context: Context, command: commands.LeaseRevoke) -> Reply:
     if isinstance(refused := context.budget.admit(cost), Failure):
         return refused
     _delete_keys(context, command.id, keys, rest)
-    context.leases.remove(command.id)
+    _remove(context, command.id)
     return commands.LeaseRevoked(context.state.revision)
 
 
@@ -31,7 +35,7 @@ def expire(context: Context, command: commands.LeaseExpire) -> Reply:
     """End leases that are due. That can't be refused, so too many long keys are deleted in several entries."""
     expired = []
     for each in () if context.alarms.has(AlarmKind.CORRUPT) else command.ids:
-        if not context.leases.is_due(each, context.now):
+        if not _is_due(context, each):
             continue
         keys, rest, cost = _first_keys_of(context, each)
         is_complete = cost.refusal is None
@@ -42,9 +46,26 @@ def expire(context: Context, command: commands.LeaseExpire) -> Reply:
         if not is_complete:
             context.leases.begin_expiry(each)
             break
-        context.leases.remove(each)
+        _remove(context, each)
         expired.append(each)
     return commands.LeaseExpired(context.state.revision, tuple(expired))
+
+
+def testify(context: Context, command: commands.LeasesOver) -> Reply:
+    """Count the submitter as a witness, and end the leases that have enough of them."""
+    for each in command.ids if context.submitter in context.consent.members.voters else ():
+        context.witnesses.testify(each, context.submitter, command.applied)
+    return expire(context, commands.LeaseExpire(command.ids))
+
+
+def _is_due(context: Context, asked: LeaseId) -> bool:
+    return context.witnesses.is_over(asked) if context.needs_consent() else context.leases.is_due(asked, context.now)
+
+
+def _remove(context: Context, ended: LeaseId) -> None:
+    context.leases.remove(ended)
+    if context.needs_consent():
+        context.witnesses.forget(ended)
 
 
 def _first_keys_of(context: Context, ended: LeaseId) -> tuple[list[bytes], bytes, Cost]:
@@ -79,6 +100,9 @@ def _delete_keys(context: Context, ended: LeaseId, keys: list[bytes], rest: byte
 
 
 def renew(context: Context, command: commands.LeaseRenew) -> Reply:
+    for each in command.ids if context.needs_consent() else ():
+        if context.leases.get(each) is not None:
+            context.witnesses.note_renewal(each, context.index)
     renew, now = context.leases.renew, context.now
     return commands.LeaseRenewed(context.state.revision, tuple([renew(each, now) for each in command.ids]))
 

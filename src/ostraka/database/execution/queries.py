@@ -9,6 +9,7 @@ from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
+from ostraka.database.cluster.witnesses import ReadWitnesses
 from ostraka.database.commands import VERSION_12, CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
 from ostraka.database.execution import keys
 from ostraka.database.execution.context import Context
@@ -64,6 +65,8 @@ def answer(context: Context, query: Any) -> Any:
         case lease.CountLeases():
             leases = context.leases
             return lease.LeaseCounts(len(leases), leases.granted, leases.renewed, leases.revoked)
+        case ReadWitnesses():
+            return context.witnesses if context.needs_consent() else None
         case commands.ListDueLeases():
             return _due_leases(context, query)
         case _:
@@ -84,7 +87,7 @@ def _status(context: Context) -> commands.DatabaseStatus:
 
 
 def _due_leases(context: Context, query: commands.ListDueLeases) -> commands.DueLeaseList:
-    if context.alarms.has(AlarmKind.CORRUPT):  # Then no lease ends.
+    if context.alarms.has(AlarmKind.CORRUPT) or context.needs_consent():  # Then cluster time ends no lease.
         return commands.DueLeaseList((), False, len(context.leases))
     return commands.DueLeaseList(*context.leases.due(query.now, query.limit), len(context.leases))
 

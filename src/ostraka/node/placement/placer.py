@@ -148,7 +148,7 @@ class Placer:
         """
         catalog, members = self._catalog, self._catalog.meta.members
         node = catalog.query(FindNode(member))
-        if node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
+        if catalog.byzantine or node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
             return ""
         others = Members(tuple([each for each in members.everyone() if each != member]))
         if catalog.query(ReadStatus()).cluster_version < VERSION_12 or self._member_change_refusal(others):

@@ -57,7 +57,7 @@ class Mirror:
             return Status.INVALID_ARGUMENT, "ostraka: the step has no action: use `ostraka mirror`; nothing was done"
         if not member.group.byzantine:
             yield from wait_for_version(rpc, self._is_too_early)
-        if self._is_too_early():
+        if member.group.byzantine or self._is_too_early():
             return NO_MIRRORS
         before = copy(member.read(ReadMirror()))
         done = yield from execute(rpc, MirrorStep(ask.copier, ask.number, ask.action, ask.more))

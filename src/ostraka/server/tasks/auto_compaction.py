@@ -13,7 +13,7 @@ from collections import deque
 from functools import partial
 from typing import Final
 
-from ostraka.database.commands import Command, Compact, DatabaseStatus, ReadStatus, Sweep, encode
+from ostraka.database.commands import VERSION_13, Command, Compact, DatabaseStatus, ForServer, ReadStatus, Sweep, encode
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
 from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.errors import OstrakaError
@@ -78,12 +78,14 @@ class AutoCompaction:
         member.host.clock.call_at(now + self._interval, self._check)
         self._compact_keyspaces(status, now)
         revision = self._revisions.compactable(status.revision, now)
-        if member.group.role != "leader" or self._proposal_pending:
+        needs_consent = member.group.byzantine and status.cluster_version >= VERSION_13
+        if not (needs_consent or member.group.role == "leader") or self._proposal_pending:
             return
         mirror = member.query(ReadMirror())  # A mirror compacts only when its source does.
         may_compact = mirror is not None and mirror.phase not in CLOSED
         if may_compact and revision > max(status.compact_revision, 0) and self._needed(status):
-            self._propose(member.access.for_server(Compact(revision)), status)
+            command = Compact(revision)
+            self._propose(ForServer(command) if needs_consent else member.access.for_server(command), status)
         elif status.is_sweeping:
             self._propose(Sweep(), status)
 

@@ -65,14 +65,15 @@ class CorruptionCheck:
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
-        if self._times.interval or self._times.after_compaction:
+        # PBFT compares the states at each checkpoint.
+        if (self._times.interval or self._times.after_compaction) and not self._member.group.byzantine:
             self._check_time()
 
     def check_first(self, serve: Callable[[], None]) -> None:
         """Call `serve` after this member's state was compared, or at once if no comparison is possible."""
         member = self._member
         status: DatabaseStatus | None = member.query(ReadStatus())
-        if status is None or status.cluster_version < VERSION_11 or self._voters() < 2:
+        if status is None or status.cluster_version < VERSION_11 or self._voters() < 2 or member.group.byzantine:
             serve()
             return
         self._on_checked = serve

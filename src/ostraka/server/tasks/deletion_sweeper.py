@@ -36,7 +36,8 @@ class DeletionSweeper:
     def _continue(self, reply: bytes | None = None, error: OstrakaError | None = None) -> None:
         group, clock = self._group, self._host.clock
         self._is_running = not self._host.stopped and bool(group.query(ListDeletions()))
-        if self._is_running and group.role == "leader" and error is None:
+        # A faulty primary may take no step. So with PBFT, all members do.
+        if self._is_running and (group.role == "leader" or group.byzantine) and error is None:
             group.propose(Request(encode(Sweep())), self._continue)
         elif self._is_running:
             clock.call_at(clock.now() + group.engine.settings.heartbeat, self._continue)

@@ -7,6 +7,8 @@ end soon, under any leader, and in small batches so that other writes run in bet
 Cluster time advances only with entries. So the leader writes an entry if there was none for an election timeout, even
 if the cluster has nothing else to write. Thus each change of leader extends the leases by at most this timeout and the
 time without a leader.
+
+With PBFT, `lease_timers` ends the leases instead, from command version 13 on.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from ostraka.model.ids import MILLISECOND, ClusterTime, Duration, Index, Instant
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.server.tasks.lease_timers import LeaseTimers
 
 MAX_LEASES_PER_ENTRY: Final = 50
 """Leases in one entry. Each one deletes its keys in a revision of its own."""
@@ -47,6 +50,8 @@ class LeaseExpiry:
     def start(self) -> None:
         """Start the regular checks. They end with the host."""
         self._check()
+        if self._group.byzantine:
+            LeaseTimers(self._host, self._group, self._max_idle_time, MAX_LEASES_PER_ENTRY).start()
 
     def _check(self) -> None:
         host, group = self._host, self._group

@@ -21,6 +21,7 @@ from ostraka.database.cluster.members import MemberAddress, MembershipStatus, wi
 from ostraka.database.commands import (
     COMMAND_VERSION,
     VERSION_11,
+    VERSION_13,
     AwaitsRevision,
     ClusterVersion,
     DatabaseStatus,
@@ -237,8 +238,7 @@ class MemberLifecycle:
         self.has_only_tls: Callable[[], bool] = lambda: False
         self._birth: Final = birth
         self._peer_urls: Final = info.peer_urls
-        published = with_version(info, version) if group.byzantine else info
-        self._announcement: Final = encode(Publish(published, host.identity.disk))
+        self._info: Final = info
         self._is_registered = False  # True once the registration was accepted or refused.
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
         self._request_pending = False  # True while a proposal is under way.
@@ -283,17 +283,27 @@ class MemberLifecycle:
             self._propose(encode(InitialMembers(peers)), lambda reply: self._look())
         elif not self._is_registered and self.group.query(AwaitsRevision()):  # Clients are served only afterwards.
             revision = next_revision(self.group.query(ReadStatus()).revision)
-            self._propose(encode(RaiseRevision(revision)), lambda reply: self._look())
+            self._propose(encode(RaiseRevision(revision)), self._look_if_done)
         elif not self._is_registered:
-            self._propose(self._announcement, self._registration_answered)
+            self._propose(encode(self._registration()), self._registration_answered)
         elif self._may_record_tls(view):
             self._propose(encode(UpdateMember(self.host.identity.member, self._peer_urls)), lambda reply: None)
-        elif self.group.byzantine:
-            return  # Operators promote members where some may lie.
         elif view.versions.get(self.host.identity.member, 1) != self._version:
-            self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._version_answered)
+            self._announce_version()
+        elif self.group.byzantine:  # A faulty primary could hold the version back. Operators promote members here.
+            self._raise_cluster_version(view)
         elif self.group.role == "leader" and not self._raise_cluster_version(view):
             self._promote(view)
+
+    def _registration(self) -> Publish:
+        info = with_version(self._info, self._version) if self.group.byzantine else self._info
+        return Publish(info, self.host.identity.disk)
+
+    def _announce_version(self) -> None:
+        if not self.group.byzantine:
+            self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._look_if_done)
+        elif self._version >= VERSION_13:  # PBFT skips the versions between.
+            self._propose(encode(self._registration()), self._look_if_done)
 
     def _may_record_tls(self, view: MembershipView) -> bool:
         place = view.addresses.get(self.host.identity.member)
@@ -317,15 +327,16 @@ class MemberLifecycle:
         else:
             self.on_registered(reply if isinstance(reply, Failure) else None)
 
-    def _version_answered(self, reply: Reply) -> None:
-        """Raise the cluster version at once if this was the last version that was missing."""
+    def _look_if_done(self, reply: Reply) -> None:
+        """Take the next step at once. After a refusal, the next regular look repeats the command."""
         if isinstance(reply, Done):
             self._look()
 
     def _raise_cluster_version(self, view: MembershipView) -> bool:
         """Raise the cluster's command version to the highest one that all nodes support."""
         versions = [each.version for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
-        common = min(versions + [view.versions.get(node, 1) for node in view.configuration.everyone()])
+        members = view.configuration.voters if view.byzantine else view.configuration.everyone()
+        common = min(versions + [view.versions.get(node, 1) for node in members])
         overview: DatabaseStatus = self.group.query(ReadStatus())
         if common <= max(1, overview.cluster_version):
             return False

@@ -86,7 +86,7 @@ class Judge:
 
     def __init__(self, world: World, engine: str) -> None:
         self.has_one_history = True  # False: an operator makes disks go back, so `judges.mishaps` takes over.
-        self.replay: Final = Replay()
+        self.replay: Final = Replay(world.consensus.signs)
         self.effects: Final = self.replay.effects
         self._world: Final = world
         # All decided entries, with the outcomes of their first execution.

@@ -77,7 +77,8 @@ class _Revisions(NamedTuple):
 class Replay:
     """Executes each decided entry once on the reference model, and compares the results."""
 
-    def __init__(self) -> None:
+    def __init__(self, byzantine: bool = False) -> None:
+        self._byzantine: Final = byzantine
         self.effects: Final = Effects()
         # The reply to each executed request, by session and number.
         self.executed: Final[dict[tuple[int, int], bytes]] = {}
@@ -161,6 +162,10 @@ class Replay:
                 session.replies[number], session.users[number] = reply, self._user_of(request)
             self._execute(request, reply)
 
+    @property
+    def _has_witnesses(self) -> bool:
+        return self._byzantine and self._auth.version >= commands.VERSION_13
+
     def _user_of(self, request: Request) -> str:
         """The user of a request; "" if it has none, or is not a command of the current version."""
         try:
@@ -193,6 +198,11 @@ class Replay:
         is_early = isinstance(command, commands.CommitTransaction) and self._auth.version < commands.VERSION_12
         if is_early and done == error_messages.UNKNOWN_COMMAND:
             return  # A member of a PBFT cluster is too old.
+        if self._has_witnesses and isinstance(done, commands.LeaseExpired):
+            # Cluster time says nothing here. The workloads check by real time that no lease ends early.
+            for each in done.expired:
+                self._reference.end(each)
+            return
         if isinstance(command, commands.ForUser):
             caller, command = Caller(command.user, command.auth_revision), command.command
         if isinstance(command, _AUTH + _MODELLED) and not isinstance(command, _UNCHECKED):

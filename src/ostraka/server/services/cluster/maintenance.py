@@ -50,11 +50,6 @@ NO_CHOICE: Final = (
     "ostraka: PBFT has no leadership transfer: the members replace a primary only when it fails",
 )
 _TOO_LONG: Final = (Status.UNAVAILABLE, "etcdserver: request timed out, leader transfer took too long")
-_NO_ALARMS_WITH_PBFT: Final = (
-    Status.UNIMPLEMENTED,
-    "ostraka: clients can't raise alarms in PBFT clusters, since their members can't agree on a newer command version "
-    "yet; nothing was done",
-)
 _NO_ALARMS_YET: Final = (
     Status.FAILED_PRECONDITION,
     "ostraka: clients can raise alarms as soon as all members run the newest version of Ostraka; nothing was done",
@@ -177,7 +172,7 @@ class Maintenance:
         if overview.cluster_version >= VERSION_11:
             done = yield Propose(SetAlarm(ask.memberID, ask.alarm, raises))
         elif raises:
-            return _NO_ALARMS_WITH_PBFT if member.group.byzantine else _NO_ALARMS_YET
+            return _NO_ALARMS_YET
         elif alarm in overview.alarms:
             done = yield Propose(Alarm(ask.memberID, False))
         else:

@@ -1,0 +1,88 @@
+"""Consent: with PBFT, a decision about the whole cluster needs f + 1 voters, of which at least one is correct.
+
+A voter states something by submitting a command in a batch that it has signed. The row `zc` holds the present members
+with their keys, and a row `zw` and an id the latest statements of that voter. Both exist since command version 13.
+
+Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from ostraka.database.digest import TrackedTable
+from ostraka.model.ids import SECOND, ClusterTime, Duration, NodeId
+from ostraka.model.requests import Members
+
+CONSENT_LIFETIME: Final[Duration] = 300 * SECOND
+"""The time in which the other voters must agree. Without a limit, a faulty one could choose any later moment."""
+MAX_STATEMENTS: Final = 64  # For each voter. A further one replaces its oldest.
+
+_MEMBERS_KEY: Final = b"zc"
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_members: Final = msgspec.msgpack.Decoder(Members).decode
+_decode_statements: Final = msgspec.msgpack.Decoder(dict[bytes, int]).decode
+
+
+class Consent:
+    """The voters of one table, and their statements. A statement is a number for some subject."""
+
+    def __init__(self, table: TrackedTable) -> None:
+        self._table: Final = table
+        row = table.get(_MEMBERS_KEY)
+        self._stored: Members = Members(()) if row is None else _decode_members(row)
+        self.members = self._stored  # Each entry brings them, also before version 13: see `Machine.apply`.
+
+    def save_members(self) -> None:
+        if self.members != self._stored:
+            for former in sorted({*self._stored.voters} - {*self.members.voters}):
+                self._table.delete(_row_key(former))
+            self._stored = self.members
+            self._table.put(_MEMBERS_KEY, _encode(self.members))
+
+    def max_faulty(self) -> int:
+        return max(0, len(self.members.voters) - 1) // 3
+
+    def is_enough(self, members: Iterable[NodeId]) -> bool:
+        """True if f + 1 of these members are voters."""
+        return len(set(members).intersection(self.members.voters)) > self.max_faulty()
+
+    def give(self, voter: NodeId, subject: bytes, now: ClusterTime) -> bool:
+        """Record a voter's consent. Returns True if it completes that of f + 1 voters, which is then used up."""
+        times = self.state(voter, subject, now)
+        if sum([now - each <= CONSENT_LIFETIME for each in times]) <= self.max_faulty():
+            return False
+        self.forget(subject)
+        return True
+
+    def state(self, voter: NodeId, subject: bytes, number: int) -> list[int]:
+        """Record a voter's number. Returns the numbers of all voters for this subject, the highest first."""
+        if voter not in self.members.voters:
+            return []
+        digest = _digest(subject)
+        earlier = [each for each in self._statements(voter).items() if each[0] != digest]
+        self._table.put(_row_key(voter), _encode(dict([*earlier, (digest, number)][-MAX_STATEMENTS:])))
+        found = [self._statements(each) for each in self.members.voters]
+        return sorted([each[digest] for each in found if digest in each], reverse=True)
+
+    def forget(self, subject: bytes) -> None:
+        for voter in self.members.voters:
+            statements = self._statements(voter)
+            if statements.pop(_digest(subject), None) is not None:
+                self._table.put(_row_key(voter), _encode(statements))
+
+    def _statements(self, voter: NodeId) -> dict[bytes, int]:
+        row = self._table.get(_row_key(voter))
+        return {} if row is None else _decode_statements(row)
+
+
+def _row_key(voter: NodeId) -> bytes:
+    return b"zw" + voter.to_bytes(8, "big")
+
+
+def _digest(subject: bytes) -> bytes:
+    return blake2b(subject, digest_size=32).digest()

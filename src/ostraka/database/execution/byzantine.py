@@ -1,0 +1,116 @@
+"""The commands that a PBFT cluster executes. Any member can submit any command, so all rules for that are here.
+
+| a command about | needs |
+|---|---|
+| keys, leases, sessions, replicated objects | the permissions of a client |
+| one member | to come from that member |
+| the command version | the announcements of all voters |
+| alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
+| anything else, also each future command | is refused |
+
+Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from ostraka.database import commands, error_messages
+from ostraka.database.cluster import members
+from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.commands import VERSION_13, Command, Compact, Done, RaiseRevision, Reply, encode
+from ostraka.database.execution import cluster, leases
+from ostraka.database.execution.context import Context, Handler
+from ostraka.database.state import RESTORED_KEY
+from ostraka.model.ids import NodeId
+
+MAX_RECORD_BYTES: Final = 8 << 10
+"""Maximum size of a command about a member. With a huge name, the list of members would reach no new member."""
+
+_OF_CLIENTS: Final[tuple[type[Command], ...]] = (
+    *(commands.Put, commands.DeleteRange, commands.Range, commands.Txn, commands.Compact),
+    *(commands.CommitTransaction, commands.ReserveKeys, commands.RegisterSession, commands.Calls),
+    *(commands.LeaseGrant, commands.LeaseRevoke, commands.LeaseRenew, commands.LeaseTimeToLive),
+)
+_HARMLESS: Final[tuple[type[Command], ...]] = (commands.Sweep, commands.LeaseExpire)
+"""Commands that only continue work that was decided before."""
+
+
+def restrict(context: Context) -> None:
+    """Replace the handlers that trust their submitter. Before version 13, all replies are those of older members."""
+    trusting = dict(context.handlers)
+    if context.needs_consent():
+        context.auth.unavailable = error_messages.NO_USERS_WITH_PBFT
+        trusting[commands.AddMember] = partial(cluster.change_members, partial(members.add, may_share_urls=True))
+        context.handlers = dict.fromkeys(trusting, _refuse)
+        context.handlers |= {kind: trusting[kind] for kind in (*_OF_CLIENTS, *_HARMLESS)}
+        context.handlers |= {
+            commands.LeasesOver: leases.testify,
+            commands.SetAlarm: partial(_set_alarm, trusting[commands.SetAlarm]),
+            commands.RaiseRevision: partial(_raise_revision, trusting[commands.RaiseRevision]),
+            commands.ForServer: _compact,
+        }
+    for kind, is_permitted in members.MEMBER_PERMISSIONS.items():
+        context.handlers[kind] = partial(_execute_if_permitted, is_permitted, trusting[kind])
+    context.handlers[commands.ClusterVersion] = partial(_raise_version, trusting[commands.ClusterVersion])
+
+
+def _refuse(context: Context, command: Command) -> Reply:
+    return error_messages.NOT_WITH_PBFT
+
+
+def _execute_if_permitted(
+    is_permitted: Callable[[Any, NodeId], bool], execute: Handler, context: Context, command: Command
+) -> Reply:
+    if not context.submitter or not is_permitted(command, context.submitter):
+        return error_messages.NOT_THE_MEMBER_ITSELF
+    if context.needs_consent() and len(encode(command)) > MAX_RECORD_BYTES:
+        return error_messages.RECORD_TOO_LARGE
+    return execute(context, command)
+
+
+def _raise_version(execute: Handler, context: Context, command: commands.ClusterVersion) -> Reply:
+    """Raise the version only as far as all voters have announced, since a higher one would stop some of them."""
+    announced = dict(members.known_members(context.table).versions)
+    common = min([announced.get(voter, 1) for voter in context.consent.members.voters], default=1)
+    if not context.submitter or not VERSION_13 <= command.version <= common:
+        return error_messages.NOT_THE_MEMBER_ITSELF
+    context.members_changed = True  # Links without a proof of their key end now.
+    return execute(context, command)
+
+
+def _set_alarm(execute: Handler, context: Context, command: commands.SetAlarm) -> Reply:
+    is_full = command.kind == AlarmKind.NOSPACE and command.member in context.state.full_members
+    is_raised = (command.kind, command.member) in context.alarms.raised
+    if is_raised if command.raised else not (is_raised or is_full):
+        # A consent that is left over would let a faulty member undo the next change of this alarm.
+        return commands.AlarmSet(context.state.revision, is_raised)
+    is_own = not command.raised and not is_raised and not command.check and command.member == context.submitter
+    if is_own or context.consent.give(context.submitter, encode(command), context.now):
+        return execute(context, command)
+    return error_messages.NEEDS_CONSENT
+
+
+def _raise_revision(execute: Handler, context: Context, command: RaiseRevision) -> Reply:
+    """Continue at the median of 2f + 1 voters' clocks, which lies between two correct ones."""
+    if context.table.get(RESTORED_KEY) is None:
+        return Done()
+    faulty = context.consent.max_faulty()
+    revisions = context.consent.state(context.submitter, b"raise", command.revision)
+    if len(revisions) <= 2 * faulty:
+        return error_messages.NEEDS_CONSENT
+    return execute(context, RaiseRevision(revisions[faulty]))
+
+
+def _compact(context: Context, command: commands.ForServer) -> Reply:
+    """Compact as far as the retention of f + 1 voters allows. No other command runs without a permission."""
+    wanted = command.command
+    if not isinstance(wanted, Compact):
+        return error_messages.NOT_WITH_PBFT
+    faulty = context.consent.max_faulty()
+    revisions = context.consent.state(context.submitter, b"compact", wanted.revision)
+    if len(revisions) <= faulty:
+        return error_messages.NEEDS_CONSENT
+    return context.client_handlers[Compact](context, Compact(revisions[faulty]))

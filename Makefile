@@ -157,7 +157,7 @@ $(COMPILED)/.installed: pyproject.toml hatch_build.py $(shell find src -type f !
 test-compiled: install compiled
 	$(COMPILED)/bin/pytest -n 2 --dist worksteal $(TESTS)
 
-# One wheel for any Python, and one with the compiled modules for $(PYTHON). pip takes the second one where it fits.
+# One wheel for any Python, and one with the compiled modules for $(PYTHON).
 wheels:
 	rm -rf dist
 	$(PYTHON) -m pip wheel --quiet --no-deps --wheel-dir dist .

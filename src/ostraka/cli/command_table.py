@@ -44,6 +44,7 @@ class Group(NamedTuple):
 
 
 _COMMANDS: Final[dict[str, Command | Group]] = {
+    "init": Command("init.command.run", "write certificates and configuration files for a secure cluster"),
     "serve": Command("serve.command.run", "run one member of a cluster; accepts etcd's flags"),
     "demo": Command("demo.command.main", "run a local cluster, and kill its leader to show a failover"),
     "put": Command("commands.data.kv.put", "set the value of a key"),
@@ -276,7 +277,7 @@ TOP_LEVEL: Final = Group(
     _COMMANDS,
     width=13,
     headings={
-        "serve": "Servers",
+        "init": "Servers",
         "put": "Keys and values",
         "lease": "Coordination",
         "status": "The cluster",

@@ -19,12 +19,13 @@ from ostraka.cli.connection import (
     complete_tls,
     open_client,
 )
+from ostraka.cli.paths import path_text
 from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
 from ostraka.cli.serve.settings import duration_argument, quotes_error
 from ostraka.client import Client
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import parse_endpoint
-from ostraka.client.environment import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
+from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
@@ -120,6 +121,12 @@ class Parser(argparse.ArgumentParser):
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the arguments, and ask for a missing password."""
         options = super().parse_args(args, namespace)
+        if options.config or os.environ.get(CONFIG_VARIABLE):
+            try:
+                self.set_defaults(**defaults(options.config))
+            except ConfigurationError as error:
+                self.exit(print_error(error))
+            options = super().parse_args(args, namespace)
         complete_tls(self, options)
         complete_login(self, options)
         if hasattr(options, "consistency"):
@@ -166,6 +173,12 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
         default=default,
         help=f"comma-separated host:port or unix://path of the members; default: ${ENDPOINTS_VARIABLE}, or "
         f"{DEFAULT_ENDPOINTS}; now {escaped}. https:// before an endpoint: use TLS",
+    )
+    parser.add_argument(
+        "--config",
+        type=path_text,
+        metavar="FILE",
+        help=f"file with endpoints, certificates and login, as from `ostraka init`; default: ${CONFIG_VARIABLE}",
     )
     parser.add_argument("-o", "--output", choices=FORMATS, help="output format; default: plain lines")
     parser.add_argument("--hex", action="store_true", help="print keys and values as hexadecimal digits")

@@ -75,10 +75,13 @@ class AsyncClient(AsyncKV):
         user: str = "",
         password: str = "",
         token: str = "",
+        config: str | os.PathLike[str] | None = None,
     ) -> None:
         """`endpoints`: a list of `host:port`, `https://host:port` or `unix://path`, or one text with commas.
 
         Without them, it reads `OSTRAKA_ENDPOINTS`, and the command line's variables for TLS and login.
+        `config`: a file with endpoints, certificates and login, such as a `client.yaml` of `ostraka init`. Other
+        arguments override it. Without it and without endpoints, `OSTRAKA_CLIENT_CONFIG` can name the file.
         `timeout`: maximum seconds for a call.
         `sync_every`: seconds between automatic calls of `sync()`; 0: never.
         `keyspace`: the name of a sharded keyspace; "": the default one.
@@ -97,11 +100,12 @@ class AsyncClient(AsyncKV):
 
         Raises ValueError for invalid arguments, and ConfigurationError if a file can't be read or is not valid.
         """
-        if endpoints is None:  # Other clients may talk to another cluster, which must not get the password.
-            endpoints = environment.endpoints()
-            ca_cert, cert, cert_key = environment.complete_tls(ca_cert, cert, cert_key, verify)
+        if endpoints is None or config:  # Other clients may talk to another cluster, which must not get the password.
+            given = environment.defaults(config)
+            endpoints = str(given["endpoints"]) if endpoints is None else endpoints
+            ca_cert, cert, cert_key = environment.complete_tls(given, ca_cert, cert, cert_key, verify)
             if not token and cluster_keys is None:
-                user, password = environment.complete_login(user, password)
+                user, password = environment.complete_login(given, user, password)
         login = Login(user, password, token) if user or password or token else None
         if login is not None and cluster_keys is not None:
             raise ValueError("PBFT clusters have no users: omit user, password and token")

@@ -300,6 +300,7 @@ class Client(KV[AsyncClient]):
         user: str = "",
         password: str = "",
         token: str = "",
+        config: str | os.PathLike[str] | None = None,
     ) -> None:
         """The arguments are those of `AsyncClient`."""
         client = AsyncClient(
@@ -313,6 +314,7 @@ class Client(KV[AsyncClient]):
             cert_key=cert_key,
             server_name=server_name,
             verify=verify,
+            config=config,
             user=user,
             password=password,
             token=token,

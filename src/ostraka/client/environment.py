@@ -1,14 +1,21 @@
-"""The environment variables that name a cluster, for the command line and for clients without endpoints."""
+"""The environment variables and the file that name a cluster, for the command line and for clients."""
 
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Final
+
+from ostraka.errors import ConfigurationError
+from ostraka.model.paths import CONFIG_DIR
+from ostraka.text import decode_text
 
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:2379"
 ENDPOINTS_VARIABLE: Final = "OSTRAKA_ENDPOINTS"
+CONFIG_VARIABLE: Final = "OSTRAKA_CLIENT_CONFIG"
 
 VARIABLES: Final = {
+    "endpoints": ENDPOINTS_VARIABLE,
     "cacert": "OSTRAKA_CACERT",
     "cert": "OSTRAKA_CERT",
     "cert_key": "OSTRAKA_KEY",
@@ -17,32 +24,63 @@ VARIABLES: Final = {
 }
 """The environment variable of each option. A password in a variable is not visible in the list of processes."""
 
+_FILE_KEYS: Final = {variable.removeprefix("OSTRAKA_").lower(): name for name, variable in VARIABLES.items()}
 
 File = str | os.PathLike[str] | None
-
-
-def endpoints() -> str:
-    """The endpoints, separated by commas."""
-    return os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
+Defaults = dict[str, str | None]
+"""A value for each option in `VARIABLES`."""
 
 
 def option(name: str) -> str | None:
-    """The value for an option in `VARIABLES`; None if it is missing or empty."""
+    """The value of an option's variable; None if it is missing or empty."""
     return os.environ.get(VARIABLES[name]) or None
 
 
-def complete_tls(ca_cert: File, cert: File, cert_key: File, verify: object) -> tuple[File, File, File]:
+def defaults(config: File = None) -> Defaults:
+    """The options in this file. Without it, those in the variables, or else in the file that a variable names.
+
+    A file that is given may be for another cluster, which must not get the variables' password.
+    Raises ConfigurationError.
+    """
+    path = config or os.environ.get(CONFIG_VARIABLE)
+    in_file = _read_file(Path(path)) if path else {}
+    found = {name: (None if config else option(name)) or in_file.get(name) or None for name in VARIABLES}
+    return found | {"endpoints": found["endpoints"] or DEFAULT_ENDPOINTS}
+
+
+def _read_file(path: Path) -> dict[str, str]:
+    import yaml  # Most clients have no file, and start faster without it.
+
+    try:
+        document = yaml.load(decode_text(path.read_bytes()), yaml.BaseLoader)  # All scalars are text.
+    except (OSError, yaml.YAMLError, RecursionError) as error:
+        line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1  # The error's text may quote a password.
+        cause = error.strerror if isinstance(error, OSError) else f"invalid YAML in line {line}"
+        raise ConfigurationError(f"the client's configuration {path} can't be read: {cause}") from None
+    advice = f"give a YAML map with {', '.join(_FILE_KEYS)}, such as a client.yaml of `ostraka init`"
+    if not isinstance(document, dict):
+        raise ConfigurationError(f"{path} has no settings of a client: {advice}")
+    found = {}
+    for key, value in document.items():
+        parts = value if isinstance(value, list) else [value]
+        if key.lower() not in _FILE_KEYS or not all(isinstance(part, str) for part in parts):
+            raise ConfigurationError(f"{path}: {key!r} is no valid setting of a client: {advice}")
+        found[_FILE_KEYS[key.lower()]] = ",".join(parts).replace(CONFIG_DIR, str(path.parent.absolute()))
+    return found
+
+
+def complete_tls(given: Defaults, ca_cert: File, cert: File, cert_key: File, verify: object) -> tuple[File, File, File]:
     """Fill in the missing files, as far as the client's argument `verify` leaves a use for them."""
     if verify is True:
-        ca_cert = ca_cert or option("cacert")
+        ca_cert = ca_cert or given["cacert"]
     if cert is None and isinstance(verify, bool):
-        cert, cert_key = option("cert"), cert_key or option("cert_key")
+        cert, cert_key = given["cert"], cert_key or given["cert_key"]
     return ca_cert, cert, cert_key
 
 
-def complete_login(user: str, password: str) -> tuple[str, str]:
-    """Fill in a missing user and password. Without a password, the user's variable may be `NAME:PASSWORD`."""
-    name, secret = user or option("user"), password or option("password")
+def complete_login(given: Defaults, user: str, password: str) -> tuple[str, str]:
+    """Fill in a missing user and password. Without a password, the default user may be `NAME:PASSWORD`."""
+    name, secret = user or given["user"], password or given["password"]
     if name is None:
         return user, password
     if not user and secret is None:

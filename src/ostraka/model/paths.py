@@ -7,6 +7,8 @@ from typing import Final
 
 from ostraka.errors import ConfigurationError
 
+CONFIG_DIR: Final = "${config-dir}"  # In a configuration file, this stands for the directory of the file.
+
 # One slash is enough, since `Path` merges two. One letter is not, since it is a drive of Windows.
 _URL: Final = re.compile(r"""[\s"']*([a-z][a-z0-9+.-]+:(?=[/\\])|s3:)""", re.IGNORECASE)
 

@@ -63,7 +63,7 @@ def _write(cert_file: Path, key_file: Path, hosts: list[str], years: int) -> Non
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - CLOCK_TOLERANCE)
         .not_valid_after(now + years * timedelta(days=365))
-        .add_extension(x509.SubjectAlternativeName(list(map(_general_name, hosts))), critical=False)
+        .add_extension(x509.SubjectAlternativeName(list(map(general_name, hosts))), critical=False)
         .add_extension(usages, critical=False)
         .sign(key, hashes.SHA256())
     )
@@ -73,7 +73,7 @@ def _write(cert_file: Path, key_file: Path, hosts: list[str], years: int) -> Non
     cert_file.write_bytes(certificate.public_bytes(Encoding.PEM))
 
 
-def _general_name(host: str) -> x509.GeneralName:
+def general_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

@@ -103,6 +103,8 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     config = msgspec.structs.replace(
         _member_config(settings, text),
         join=_optional_urls(settings, "join"),
+        requires_users=text.get("require-users") in TRUE,
+        holds_version=text.get("hold-command-version") in TRUE,
         zone=text.get("zone", ""),
         processes=_number(settings, "processes", 1, minimum=1),
         process_peer_port=_number(settings, "process-peer-port", 0),
@@ -282,7 +284,7 @@ def _retention(settings: Mapping[str, Setting], default: Retention) -> Retention
     """The history that automatic compaction keeps. A number without a unit means hours, or revisions."""
     mode = _one_of(settings, "auto-compaction-mode", ("periodic", "revision"), "periodic")
     setting = settings.get("auto-compaction-retention")
-    if setting is None or not setting.text:
+    if setting is None or setting.text in ("", "auto"):
         return default
     if mode == "revision":
         return Retention(revisions=number(setting))

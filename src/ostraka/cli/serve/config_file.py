@@ -6,6 +6,7 @@ All scalars are read as text, and the type of each flag decides about their mean
 from __future__ import annotations
 
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -13,6 +14,7 @@ import yaml
 from ostraka.cli.serve.flags import KINDS, Kind
 from ostraka.cli.serve.settings import Setting, suggestion
 from ostraka.errors import ConfigurationError
+from ostraka.model.paths import CONFIG_DIR
 from ostraka.text import decode_text
 
 SECTIONS = {
@@ -72,7 +74,7 @@ def _add(settings: dict[str, Setting], name: str, node: Any, path: str) -> None:
         raise ConfigurationError(f"{path}: {name} must be a text, a number or a list of them, not a map")
     if node.tag == NULL and not (node.value and name in FREE_TEXTS):
         return
-    text = ",".join(part.value for part in parts)
+    text = ",".join(part.value for part in parts).replace(CONFIG_DIR, str(Path(path).parent.absolute()))
     if not text and name not in FREE_TEXTS:
         return
     settings[name] = Setting(_as_flag(KINDS[name], text), f"{path}: {name}")

@@ -96,6 +96,12 @@ SUPPORTED: tuple[Flag, ...] = (
         "true",
         "Add a member only if the running voters would be a majority even with it. Removals are always checked.",
     ),
+    Flag(
+        "hold-command-version",
+        B,
+        "false",
+        "During an upgrade, keep the cluster's command version, so that all nodes can return to the old release.",
+    ),
     Flag("initial-cluster-token", T, "etcd-cluster", "Distinguishes clusters that use the same URLs."),
     Flag(
         "consensus",
@@ -157,8 +163,8 @@ SUPPORTED: tuple[Flag, ...] = (
         T,
         "",
         "History to keep; older history is compacted. periodic: a time such as 30m, or a number of hours. revision:\n"
-        "      a number of revisions. 0: never compact. Default: compact history older than 24h while the data takes\n"
-        "      more than half of its space.",
+        "      a number of revisions. 0: never compact. auto, the default: compact history older than 24h while the\n"
+        "      data takes more than half of its space.",
     ),
     Flag(
         "auth-token",
@@ -166,6 +172,13 @@ SUPPORTED: tuple[Flag, ...] = (
         "simple",
         "Kind of the tokens that users get when they log in: simple, or\n"
         "      jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m. Give all members the same keys.",
+    ),
+    Flag(
+        "require-users",
+        B,
+        "false",
+        "Enable users, and keep them enabled. A missing user root is created without a password, so this needs\n"
+        "      --client-cert-auth.",
     ),
     Flag("auth-token-ttl", N, "300", "Lifetime of a simple token after its last use, in seconds."),
     Flag(
@@ -284,7 +297,8 @@ SUPPORTED: tuple[Flag, ...] = (
         "config-file",
         T,
         "",
-        "Path of a YAML file with these names as keys. Flags and environment variables override it.",
+        "Path of a YAML file with these names as keys. Flags and environment variables override it.\n"
+        "      In its values, ${config-dir} stands for the directory of the file.",
     ),
 )
 

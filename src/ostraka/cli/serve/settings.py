@@ -16,7 +16,9 @@ from ostraka.model.ids import Duration
 from ostraka.model.paths import require_local
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
-CLIENT_VARIABLES = tuple(f"OSTRAKA_{name}" for name in ("ENDPOINTS", "CACERT", "CERT", "KEY", "USER", "PASSWORD"))
+CLIENT_VARIABLES = tuple(
+    f"OSTRAKA_{name}" for name in ("ENDPOINTS", "CACERT", "CERT", "KEY", "USER", "PASSWORD", "CLIENT_CONFIG")
+)
 """Variables for the commands that connect to a cluster. They are not settings of a server."""
 TEST_VARIABLES = "OSTRAKA_TEST_"  # The prefix of variables for tests.
 TRUE = ("1", "t", "T", "true", "TRUE", "True")

@@ -104,6 +104,8 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     jwt: JwtSettings | None = None  # None: simple tokens.
     token_ttl: Duration = 300 * SECOND  # The lifetime of a simple token after its last use.
     bcrypt_cost: int = 10
+    requires_users: bool = False  # See `tasks.required_users`.
+    holds_version: bool = False  # True if this member announces no higher command version than the cluster has.
     settings: Settings = Settings()
     max_request_bytes: int = 1_572_864
     max_txn_ops: int = 128
@@ -211,6 +213,8 @@ def check(config: ServerConfig) -> None:
     for flag, number in (("max-request-bytes", config.max_request_bytes), ("max-txn-ops", config.max_txn_ops)):
         if number < 1:
             raise ConfigurationError(f"--{flag} is {number}: give a number of at least 1")
+    if config.requires_users and not config.client_tls.client_cert_auth:
+        raise ConfigurationError("--require-users needs --client-cert-auth, since root logs in with a certificate")
     if not 4 <= config.bcrypt_cost <= 31:
         raise ConfigurationError(f"--bcrypt-cost is {config.bcrypt_cost}: give a number from 4 to 31")
     if config.backups.interval < MIN_BACKUP_INTERVAL or config.backups.keep < 1:
@@ -295,6 +299,7 @@ def _check_engine(config: ServerConfig) -> None:
             raise ConfigurationError(f"--{flag}: with --consensus {config.consensus} nothing is signed: leave it out")
     checks = config.corruption_checks != CorruptionChecks()
     for flag, number in (
+        ("require-users", config.requires_users),
         ("leader-lease", config.settings.lease),
         ("leader-priority", config.settings.priority),
         ("corrupt-check-time and the other checks for corruption", checks),

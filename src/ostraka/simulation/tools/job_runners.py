@@ -63,4 +63,4 @@ def on_dask(address: str) -> Iterator[Workers]:
 
 
 RUNNERS: Final[Mapping[str, Callable[[str], AbstractContextManager[Workers]]]] = {"ray": on_ray, "dask": on_dask}
-"""Runners by the names that `ostraka simulate --on` accepts. `pip install 'ostraka[NAME]'` installs what they need."""
+"""Runners by the names that `ostraka simulate --on` accepts. `pip install '.[NAME]'` installs what they need."""

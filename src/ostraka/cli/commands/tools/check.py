@@ -309,7 +309,7 @@ def _check_transactions(
     elif level not in verdict.judged:
         report.add(f"unknown: {level} can't be checked with {options.model}")
     elif not orders.has_solver():
-        report.add(f"unknown: {level}: the check needs a SAT solver: pip install 'ostraka[sat]'")
+        report.add(f"unknown: {level}: the check needs a SAT solver: pip install python-sat")
     else:
         report.add(f"unknown: {level}: {_TIMEOUT}")
     shown = verdict.anomalies[:20]

@@ -255,7 +255,7 @@ def _workers(cluster: str | None, jobs: int) -> AbstractContextManager[Workers]:
     try:
         import_module(name)
     except ImportError as error:
-        raise ValueError(f"{name} is not installed: pip install 'ostraka[{name}]'") from error
+        raise ValueError(f"{name} is not installed: in Ostraka's source, run pip install '.[{name}]'") from error
     return RUNNERS[name](address)
 
 

@@ -1,0 +1,228 @@
+"""The command line of `ostraka init`, and its calls to the running cluster."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Sequence
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.api.services import KEYSPACE
+from ostraka.cli.init.certificates import AUTHORITY_DAYS
+from ostraka.cli.init.folders import (
+    ADMIN,
+    CLIENT_FILE,
+    JOIN_DAYS,
+    NODE_FILE,
+    Address,
+    Issuer,
+    require_new,
+    write_file,
+    write_folder,
+)
+from ostraka.cli.paths import path_argument
+from ostraka.cli.printing import shell_word
+from ostraka.cli.request import (
+    DEFAULT_TIMEOUT,
+    DONE,
+    NOT_DONE,
+    add_keyspace_option,
+    call_when_ready,
+    integer,
+    print_error,
+)
+from ostraka.client import Client
+from ostraka.client.operations import prefix_end
+from ostraka.errors import ConfigurationError, OstrakaError, Refused
+from ostraka.text import decode_text
+from ostraka.transport.urls import ip_address
+
+CLIENT_PORT: Final = 2379
+PORT_STEP: Final = 100  # The distance between the ports of members on one host.
+_AUTH: Final = "/etcdserverpb.Auth/"
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run `ostraka init`. Returns the exit code."""
+    options = _parse(arguments)
+    try:
+        if options.hosts:
+            _create(options)
+        elif options.renew:
+            _renew(options)
+        else:
+            issuer = Issuer.read(options.dir, options.days)
+            with Client(config=options.dir / ADMIN / CLIENT_FILE) as client:
+                add = _add_user if options.add_user else _add_member if options.add_member else _add_data_node
+                add(options, issuer, client)
+    except OstrakaError as error:
+        return print_error(error)
+    except OSError as error:
+        print(f"ostraka init: {error}; correct that, and repeat the command", file=sys.stderr)
+        return NOT_DONE
+    return DONE
+
+
+def _parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="ostraka init",
+        description="Write certificates and configuration files for a cluster with TLS, users and backups: a folder "
+        "for each node, and one for the administrator.",
+    )
+    task = parser.add_mutually_exclusive_group(required=True)
+    task.add_argument(
+        "hosts",
+        nargs="*",
+        default=[],
+        type=_address,
+        metavar="HOST",
+        help=f"a member, as HOST or HOST:PORT. Clients use PORT, by default {CLIENT_PORT}, and peers the next port",
+    )
+    task.add_argument("--add-member", type=_address, metavar="HOST", help="add a member to the running cluster")
+    task.add_argument("--add-data-node", type=_address, metavar="HOST", help="write the folder of a data node")
+    task.add_argument("--add-user", type=_user, metavar="NAME", help="add a user and a role for an application")
+    task.add_argument("--renew", action="store_true", help="renew the certificates in all folders; the keys stay")
+    parser.add_argument("--dir", type=path_argument, default="cluster", help="parent of the folders; default: cluster")
+    parser.add_argument("--days", type=integer(1, AUTHORITY_DAYS), default=730, help="validity; default: 730")
+    parser.add_argument("--backup-dir", help="as for `ostraka serve`; default: a directory in each member's folder")
+    parser.add_argument("--prefix", action="append", help="keys that the new user may read and write; can be repeated")
+    add_keyspace_option(parser)
+    options = parser.parse_args(arguments)
+    if bool(options.add_user) != bool(options.prefix) or (options.keyspace and not options.add_user):
+        parser.error("give --add-user together with --prefix ('' for all keys), and --keyspace only with both")
+    if options.backup_dir and not options.hosts:
+        parser.error(f"--backup-dir is for a new cluster: change it in each member's {NODE_FILE}")
+    return options
+
+
+def _address(text: str) -> Address:
+    """Parse HOST, HOST:PORT or [IPv6]:PORT. The port is 0 if none is given."""
+    found = re.fullmatch(r"([\w-][\w.-]*|\[[\da-f:.]+\])(?::([1-9]\d{0,4}))?", text.lower(), re.ASCII)
+    host, port = (found[1].strip("[]").rstrip("."), int(found[2] or 0)) if found else (text, 0)
+    number = ip_address(host)
+    if port >= 65535 or (number.is_unspecified if number else not found or ":" in host):
+        raise argparse.ArgumentTypeError(f"{text!r} is no host that others can reach: write db1, 10.0.0.1 or db1:2379")
+    return Address(str(number or host), port)
+
+
+def _user(text: str) -> str:
+    if not re.fullmatch(r"\w[\w.@-]{0,63}", text, re.ASCII) or text == "root":
+        raise argparse.ArgumentTypeError("give up to 64 letters, digits and characters of _.@-, but not root")
+    return text
+
+
+def _create(options: argparse.Namespace) -> None:
+    require_new(options.dir)
+    if options.dir.resolve() == Path.cwd():
+        raise ConfigurationError("--dir is the working directory: name a new folder")
+    members: dict[str, Address] = {}
+    for number, (host, given) in enumerate(options.hosts, 1):
+        taken = {each.port + step for each in members.values() if each.host == host for step in (-1, 0, 1)}
+        port = given or next(each for each in count(CLIENT_PORT, PORT_STEP) if each not in taken)
+        if port in taken:
+            raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
+        members[f"n{number}"] = Address(host, port)
+    issuer = Issuer.create(options.backup_dir, options.days)
+    peers = [(name, address.peer_url) for name, address in members.items()]
+    folders = {name: issuer.member(name, address, peers, "new") for name, address in members.items()}
+    folders[ADMIN] = issuer.administrator(each.client_url for each in members.values())
+    write_folder(options.dir, {f"{top}/{name}": data for top, files in folders.items() for name, data in files.items()})
+    for name, address in members.items():
+        _print_start(options.dir / name, address)
+    print(f"Keep {options.dir / ADMIN} private: it has the keys of the CAs. To use the cluster as root:")
+    _print_login(options.dir / ADMIN)
+
+
+def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
+    address, members = _with_port(options.add_member), _members(client)
+    # A member that has never started has no name. It is left from an attempt that wrote no folder.
+    if not any(address.peer_url in each.peerURLs and not each.name for each in members):
+        request = etcd.MemberAddRequest(peerURLs=[address.peer_url])
+        members = client.call("/etcdserverpb.Cluster/MemberAdd", request).members
+    name = _free_name("n", options.dir, [each.name for each in members])
+    peers = [
+        (name if url == address.peer_url else each.name or f"{each.ID:x}", url)
+        for each in members
+        for url in each.peerURLs
+    ]
+    write_folder(options.dir / name, issuer.member(name, address, peers, "existing"))
+    path, line = options.dir / ADMIN / CLIENT_FILE, f"endpoints: {','.join([*_endpoints(members), address.client_url])}"
+    write_file(path, re.sub(r"(?m)^endpoints: https:.*", line, decode_text(path.read_bytes())).encode())
+    _print_start(options.dir / name, address)
+
+
+def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
+    address, endpoints = _with_port(options.add_data_node), _endpoints(_members(client))
+    nodes = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes
+    name = _free_name("d", options.dir, [each.name for each in nodes])
+    write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
+    _print_start(options.dir / name, address)
+    print(f"Its first start must be within {JOIN_DAYS} days.")
+
+
+def _add_user(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
+    name, folder = options.add_user, options.dir / options.add_user
+    require_new(folder)
+    endpoints = _endpoints(_members(client))
+    if not client.call(f"{_AUTH}AuthStatus", etcd.AuthStatusRequest()).enabled:
+        raise ConfigurationError("users are not enabled yet, so this one would have all rights: start all members")
+    for kind, request in (
+        ("Role", etcd.AuthRoleAddRequest(name=name)),
+        ("User", etcd.AuthUserAddRequest(name=name, options={"no_password": True})),
+    ):
+        try:
+            client.call(f"{_AUTH}{kind}Add", request)
+        except Refused as error:
+            if "already exists" not in str(error):
+                raise
+            print(f"{kind} {name} exists already, and keeps its permissions.")
+    for prefix in map(os.fsencode, options.prefix):
+        permission = {"permType": "READWRITE", "key": prefix or b"\0", "range_end": prefix_end(prefix)}
+        request = etcd.AuthRoleGrantPermissionRequest(name=name, perm=permission)
+        metadata = [(KEYSPACE, options.keyspace)] if options.keyspace else []
+        client.call(f"{_AUTH}RoleGrantPermission", request, metadata=metadata)
+    client.call(f"{_AUTH}UserGrantRole", etcd.AuthUserGrantRoleRequest(user=name, role=name))
+    write_folder(folder, issuer.user(name, endpoints))
+    print(f"Give {folder} to the application. To use the cluster as {name}:")
+    _print_login(folder)
+
+
+def _renew(options: argparse.Namespace) -> None:
+    renewed = Issuer.read(options.dir, options.days).renewed(options.dir)
+    for path, content in renewed.items():
+        write_file(path, content)
+    print(f"Renewed for {options.days} days: {', '.join(sorted({path.parent.name for path in renewed}))}.")
+    print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
+
+
+def _with_port(address: Address) -> Address:
+    return Address(address.host, address.port or CLIENT_PORT)
+
+
+def _members(client: Client) -> Sequence[Any]:
+    request = etcd.MemberListRequest(linearizable=True)
+    return list(call_when_ready(client, "/etcdserverpb.Cluster/MemberList", request, DEFAULT_TIMEOUT).members)
+
+
+def _endpoints(members: Sequence[Any]) -> list[str]:
+    return sorted(url for each in members for url in each.clientURLs)
+
+
+def _free_name(letter: str, directory: Path, used: Sequence[str]) -> str:
+    """A name with a higher number than all nodes and folders."""
+    matches = [re.fullmatch(rf"{letter}(\d+)", each) for each in (*used, *os.listdir(directory))]
+    return f"{letter}{1 + max((int(each[1]) for each in matches if each), default=0)}"
+
+
+def _print_start(folder: Path, address: Address) -> None:
+    print(f"Copy {folder} to {address.host}, and start it there:")
+    print(f"  ostraka serve --config-file {shell_word(str(folder / NODE_FILE))}")
+
+
+def _print_login(folder: Path) -> None:
+    print(f"  export OSTRAKA_CLIENT_CONFIG={shell_word(str(folder.absolute() / CLIENT_FILE))}")

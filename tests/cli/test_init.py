@@ -1,0 +1,96 @@
+"""`ostraka init` without a cluster: its files, their renewal, and the files of clients."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.cli.init.certificates import read_certificate
+from ostraka.cli.request import command_parser
+from ostraka.cli.serve.command import configure
+from ostraka.client import AsyncClient
+from ostraka.client.environment import defaults
+from ostraka.errors import ConfigurationError
+
+ADMIN = "cluster/admin/client.yaml"
+
+
+@pytest.fixture(autouse=True)
+def folders(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert main(["init", "DB1.example", "[::1]:4000", "db1.example"]) == 0
+
+
+def contents(pattern="*/*"):
+    return {path: path.read_bytes() for path in Path("cluster").glob(pattern)}
+
+
+def test_a_folder_works_at_any_path_without_a_warning(tmp_path):
+    shutil.move("cluster/n3", "a b: ü")
+    config, warnings = configure(["--config-file", "a b: ü/ostraka.yaml"], {"OSTRAKA_CLIENT_CONFIG": ADMIN})
+    assert not warnings and config.data_dir == tmp_path / "a b: ü/data" and config.peer_tls.key_file.exists()
+    assert config.advertise_client_urls == ("https://db1.example:2479",)
+    assert config.initial_cluster["n2"] == ("https://[::1]:4001",)
+    assert config.requires_users and config.retention.age and config.backups.directory
+
+
+def test_each_key_is_private_and_in_one_folder():
+    keys = contents("*/*.key")
+    assert len(set(keys.values())) == len(keys) == 9
+    assert {path.parent.name for path in keys if path.stem.endswith("ca")} == {"admin"}
+    assert {path.stat().st_mode & 0o77 for path in keys} == {0}
+
+
+@pytest.mark.parametrize("again", ["db1", "--add-user n1 --prefix /", "--add-user admin --prefix /"])
+def test_no_key_is_overwritten(again, capsys):
+    before = contents()
+    assert main(["init", *again.split()]) == 2 and contents() == before
+    assert "never overwritten" in capsys.readouterr().err
+
+
+def test_renewed_and_old_certificates_trust_each_other():
+    before, old = contents(), [read_certificate(Path(f"cluster/n1/{stem}.crt")) for stem in ("server", "ca")]
+    assert main(["init", "--renew", "--days", "900"]) == 0
+    assert {path for path, data in contents().items() if data != before[path]} == set(contents("*/*.crt"))
+    new = [read_certificate(Path(f"cluster/n1/{stem}.crt")) for stem in ("server", "ca")]
+    new[0].verify_directly_issued_by(old[1])
+    old[0].verify_directly_issued_by(new[1])
+    assert (new[0].not_valid_after_utc - old[0].not_valid_after_utc).days == 170
+
+
+def test_a_certificate_of_another_cluster_is_not_renewed():
+    assert main(["init", "db1", "--dir", "other"]) == 0
+    shutil.move("other/admin", "cluster/stranger")
+    before = contents()
+    assert main(["init", "--renew"]) == 2 and contents() == before
+
+
+@pytest.mark.parametrize("wrong", ["0.0.0.0", "https://db1", "db1:65535", "db1:0", "a,b", "bü", "[1:2]", ""])
+def test_a_wrong_host_is_refused(wrong, capsys):
+    with pytest.raises(SystemExit):
+        main(["init", wrong, "--dir", "other"])
+    assert "write db1" in capsys.readouterr().err
+
+
+def test_a_given_file_ignores_variables_and_yields_to_options(monkeypatch):
+    monkeypatch.setenv("OSTRAKA_USER", "of:another cluster")
+    options = command_parser("get", "").parse_args(["--config", ADMIN, "--cacert", "own.crt"])
+    assert (options.user, options.cacert, len(options.endpoints)) == (None, "own.crt", 3)
+    assert AsyncClient(config=ADMIN).endpoints == options.endpoints
+    monkeypatch.setenv("OSTRAKA_CLIENT_CONFIG", ADMIN)
+    assert command_parser("get", "").parse_args([]).user == "of" and AsyncClient().endpoints == options.endpoints
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+def test_a_file_from_windows_is_read(encoding):
+    Path("c.yaml").write_bytes("Endpoints: [a:1, b:2]\r\nuser: zoë\r\npassword: 0123\r\n".encode(encoding))
+    assert defaults("c.yaml").items() >= {("endpoints", "a:1,b:2"), ("user", "zoë"), ("password", "0123")}
+
+
+@pytest.mark.parametrize("text", ["", "password: 'secret", "name: secret", "password: {a: secret}"])
+def test_a_wrong_file_is_refused_without_showing_its_values(text):
+    Path("c.yaml").write_text(text)
+    with pytest.raises(ConfigurationError, match=r"c\.yaml") as error:
+        AsyncClient(config="c.yaml")
+    assert "secret" not in str(error.value)

@@ -1,0 +1,75 @@
+"""A cluster from the folders of `ostraka init` is closed from its start, grows, and gets new certificates."""
+
+import socket
+import ssl
+import subprocess
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.cli.__main__ import main
+from ostraka.client import Client
+from ostraka.errors import OstrakaError, PermissionDenied, TlsError
+from ostraka.harness.cluster import SERVE, _reserve, free_ports
+from tests.process.recorder import until
+from tests.timeouts import DURING_FAULTS
+
+pytestmark = pytest.mark.process
+ADMIN = "cluster/admin/client.yaml"
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with ExitStack() as stack:
+
+        def start(name, port):
+            server = stack.enter_context(subprocess.Popen([*SERVE, "--config-file", f"cluster/{name}/ostraka.yaml"]))
+            stack.callback(server.kill)
+            until(lambda: has_users(port), f"users at {name}")
+
+        yield start
+
+
+def port_pair():
+    """A free port whose successor is free, too."""
+    while not _reserve((port := free_ports(1)[0]) + 1):
+        pass
+    return port
+
+
+def has_users(port):
+    with suppress(OstrakaError), Client(f"127.0.0.1:{port}", config=ADMIN) as client:
+        return client.call("/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest()).enabled
+
+
+def served_certificate(port):
+    context = ssl.create_default_context(cafile="cluster/admin/ca.crt")
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    context.load_cert_chain("cluster/admin/client.crt", "cluster/admin/client.key")
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as connection:
+        return ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
+
+
+def test_a_cluster_is_closed_grows_and_renews_its_certificates(start, capsys):
+    ports = {name: port_pair() for name in ("n1", "n2", "d1")}
+    assert main(["init", f"127.0.0.1:{ports['n1']}"]) == 0
+    start("n1", ports["n1"])
+    with Client(f"127.0.0.1:{ports['n1']}", ca_cert="cluster/n1/ca.crt") as anonymous, pytest.raises(TlsError):
+        anonymous.get("key")
+    assert main(["auth", "disable", "--config", ADMIN]) == 1 and "--require-users" in capsys.readouterr().err
+    assert main(["init", "--add-user", "shop", "--prefix", "/shop/"]) == 0
+
+    assert main(["init", "--renew"]) == 0
+    until(lambda: served_certificate(ports["n1"]) == Path("cluster/n1/server.crt").read_text(), "the new certificate")
+    for name, option in (("d1", "--add-data-node"), ("n2", "--add-member")):
+        assert main(["init", option, f"127.0.0.1:{ports[name]}"]) == 0
+        start(name, ports[name])
+        with Client(f"127.0.0.1:{ports[name]}", config="cluster/shop/client.yaml", timeout=DURING_FAULTS) as shop:
+            shop.put(f"/shop/{name}", "1")
+            with pytest.raises(PermissionDenied):
+                shop.put("/other", "1")
+    with Client(config=ADMIN, timeout=DURING_FAULTS) as root:
+        assert len(root.endpoints) == 2 and root.get("/shop/d1").value == b"1"

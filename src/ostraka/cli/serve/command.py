@@ -200,6 +200,12 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
             for url in config.initial_advertise_peer_urls
             if not any(reaches(url, each) for each in config.listen_peer_urls)
         ]
+    if config.holds_version:
+        warnings.append(
+            "--hold-command-version has no effect on a data node: give it to the members"
+            if config.join
+            else "--hold-command-version keeps the features of this release off: remove it to complete the upgrade"
+        )
     if config.max_request_bytes > LARGE_REQUEST_BYTES:
         warnings.append(
             f"--max-request-bytes is {config.max_request_bytes}: requests above {LARGE_REQUEST_BYTES} bytes delay "

@@ -59,6 +59,7 @@ from ostraka.server.tasks.member_lifecycle import (
     membership_view,
     was_removed,
 )
+from ostraka.server.tasks.required_users import keep_users_enabled
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
@@ -153,6 +154,7 @@ class ServerNode:
             self.lifecycle = MemberLifecycle(
                 host, group, birth, info, config.settings, platform.version, self._registered
             )
+            self.lifecycle.holds_version = config.holds_version
             self._directory = self.lifecycle.directory
         self._registration = NodeRegistration(host, group, self._description)
 
@@ -242,6 +244,7 @@ class ServerNode:
         """Configure tokens and password checks as the flags say. Raises ConfigurationError."""
         config, access = self.config, self.member.access
         access.passwords.run, access.passwords.cost = self._platform.run_in_thread, config.bcrypt_cost
+        access.is_required = config.requires_users
         if config.jwt is None:
             access.tokens = SimpleTokens(self.host, self.group, config.token_ttl, self._platform.secrets)
         else:
@@ -289,6 +292,8 @@ class ServerNode:
             return
         if self._platform.make_application is not None and self.lifecycle is not None:
             self.lifecycle.announce_version()  # Replicated objects need the version of all members.
+        if self.config.requires_users:
+            keep_users_enabled(self.member)
         self._registration.start()
         self._await_vote()
 

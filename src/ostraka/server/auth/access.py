@@ -58,6 +58,7 @@ class AccessControl:
         self.state: AuthState = group.query(ReadAuth())  # Users, roles and tokens.
         self.enabled = self.state.enabled  # True while authentication is enabled, as far as this member knows.
         self.tokens: SimpleTokens | JwtTokens = SimpleTokens(host, group)  # The kind that `--auth-token` selects.
+        self.is_required = False  # True with `--require-users`.
         self.passwords: Final = Passwords(host.clock)
         self.on_change: Final[list[Callable[[], None]]] = []  # Called after users, roles or permissions have changed.
         self._host: Final = host

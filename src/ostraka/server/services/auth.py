@@ -63,6 +63,10 @@ COST_TOO_HIGH: Final[Refusal] = (
     f"ostraka: the cost of hashedPassword is above {MAX_SUPPLIED_COST} and above --bcrypt-cost; nothing was done; give "
     "a hash with a lower cost, or the password",
 )
+USERS_REQUIRED: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: users stay enabled; to disable them, first restart all members without --require-users",
+)
 NAME_TOO_LONG: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     f"ostraka: the name of a user or role may have at most {MAX_NAME_BYTES} bytes; nothing was done",
@@ -105,6 +109,8 @@ class Auth:
     def _change(self, command_of: Callable[[Any], Command | Refusal], rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change users or roles. The client gets the answer when no sharded keyspace accepts older permissions."""
         yield from wait_for_version(rpc, self._is_too_early)
+        if self.member.access.is_required and isinstance(ask, etcd.AuthDisableRequest):
+            return USERS_REQUIRED
         if getattr(ask, "password", ""):
             if len(ask.password.encode()) > MAX_PASSWORD_BYTES:
                 return PASSWORD_TOO_LONG

@@ -230,7 +230,8 @@ class MemberLifecycle:
 
         `on_registered` is called once: with None, or with the reason why the registration was refused.
         """
-        self._version: Final = version
+        self._supported_version: Final = version
+        self.holds_version = False  # True with `--hold-command-version`.
         self.host: Final = host
         self.group: Final = group
         self.on_registered: Final = on_registered
@@ -245,6 +246,15 @@ class MemberLifecycle:
         self._has_warned = False  # True after a failed change of the table's format.
         self.directory: Final = MemberDirectory(host, group, birth, settings)  # For `Host.start`.
         group.notice_observers.append(self._applied)
+
+    @property
+    def _version(self) -> int:
+        """The command version that this member announces. The cluster's version never rises above it."""
+        if not self.holds_version:
+            return self._supported_version
+        status: DatabaseStatus = self.group.query(ReadStatus())
+        # PBFT stays at version 1 while a member announces 12, and its transactions need that announcement.
+        return max(status.cluster_version, VERSION_12 if self.group.byzantine else 1)
 
     def start(self) -> None:
         """Check the members now, and then in each interval."""

@@ -8,7 +8,7 @@ COMPILED := build/compiled
 ETCD := build/etcd
 PEERS := build/peers
 
-.PHONY: install demo test test-slow test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda test-programs site pictures clean
+.PHONY: version install demo test test-slow test-lowest check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda test-programs site pictures clean
 
 install: $(STAMP)
 
@@ -156,6 +156,9 @@ $(COMPILED)/.installed: pyproject.toml hatch_build.py $(shell find src -type f !
 
 test-compiled: install compiled
 	$(COMPILED)/bin/pytest -n 2 --dist worksteal $(TESTS)
+
+version:
+	@sed -n 's/^__version__ = "\(.*\)"/\1/p' src/ostraka/__init__.py
 
 # One wheel for any Python, and one with the compiled modules for $(PYTHON).
 wheels:

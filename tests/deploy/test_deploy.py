@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
+from ostraka import __version__
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from tests.certificates import Authority
@@ -68,6 +69,12 @@ def pods(*settings: str, of: str = "db") -> list[Container]:
         Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in container["args"]], {})
         for name in names
     ]
+
+
+def test_the_chart_and_its_image_have_the_version_of_the_package() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == __version__
+    assert re.findall(r"image: \S+:(\S+)", yaml.dump(rendered())) == [__version__]
 
 
 def composed() -> list[Container]:

@@ -3,7 +3,8 @@
 All versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
 if the members' hashes differ, or if the command version does not rise. A release's data nodes are upgraded, too. Then
-the old keyspace and the old bucket move to new data nodes, under the same load.
+the old keyspace and the old bucket move to new data nodes, under the same load. A cluster of the last release is first
+upgraded with `--hold-command-version`, and returns to that release.
 Command: `python -m tests.soak.upgrade`.
 """
 
@@ -193,7 +194,7 @@ def move_to_data_nodes(cluster: Cluster) -> None:
 
 
 def replace_nodes(old: Cluster, new: Cluster) -> None:
-    """Restart each node with the new version. One data node comes before the members, and the others after them."""
+    """Restart each node with another version. One data node comes before the members, and the others after them."""
     for node in (*old.data_nodes[:1], *old.nodes, *old.data_nodes[1:]):
         time.sleep(PAUSE)
         node.kill()
@@ -202,7 +203,6 @@ def replace_nodes(old: Cluster, new: Cluster) -> None:
         else:
             new.add_data_node()  # It has the directory and the ports of the old one.
         new.await_ready()
-    await_newest_version(new)
     time.sleep(PAUSE)
 
 
@@ -211,16 +211,22 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
     size = 4 if consensus == "pbft" else 3
     placed = [ShardedKeyspace(), Bucket()] if release in since("76601742") and consensus != "pbft" else []
     kinds = [DefaultKeyspace(), *placed, *([Rows()] if release in since("77ad1288") else [])]
-    with Cluster(directory, size, consensus=consensus, command=install(release)) as old:
+    cluster = partial(Cluster, directory, size, consensus=consensus)
+    with cluster(command=install(release)) as old, ExitStack() as stack:
         old.start()
         for kind in placed:
             assert ostraka([*kind.creation, "--endpoints", old.endpoints[0], "--timeout", "30"]) == 0
         if placed and release in since("77ad1288"):
             move_to_data_nodes(old)
-        with Cluster(directory, size, consensus=consensus, command=SERVE) as new:
+        with cluster(command=SERVE) as new:
             writers = Writers([node.endpoint for node in old.all_nodes], kinds)
             try:
+                if release == RELEASES[-1]:  # It refuses to start if the hold has failed.
+                    held = stack.enter_context(cluster(command=SERVE, flags=["--hold-command-version"]))
+                    replace_nodes(old, held)
+                    replace_nodes(held, old := stack.enter_context(cluster(command=install(release))))
                 replace_nodes(old, new)
+                await_newest_version(new)
                 if placed:
                     move_to_data_nodes(new)
             finally:

@@ -21,6 +21,7 @@ from ostraka.database.cluster.members import MemberAddress, MembershipStatus, wi
 from ostraka.database.commands import (
     COMMAND_VERSION,
     VERSION_11,
+    VERSION_12,
     VERSION_13,
     AwaitsRevision,
     ClusterVersion,

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from ostraka.database.access.auth import ROOT, AuthState
-from ostraka.database.commands import AuthCommand, AuthEnable, RoleAdd, UserAdd, UserGrantRole
-from ostraka.database.commands import encode
+from ostraka.database.commands import AuthCommand, AuthEnable, RoleAdd, UserAdd, UserGrantRole, encode
 from ostraka.model.requests import Request
 from ostraka.server.rpc.member import Member
 

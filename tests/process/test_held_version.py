@@ -1,0 +1,35 @@
+"""`--hold-command-version` keeps the command version of a release's cluster. tests/soak/upgrade.py also returns."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from ostraka.client import Client
+from ostraka.database.commands import COMMAND_VERSION
+from tests.process.conftest import FAST
+from tests.process.recorder import until
+from tests.process.stored.make_cluster import ZONES, MovableCluster
+from tests.process.test_stored_cluster import STORED
+from tests.timeouts import WHILE_STARTING
+
+RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"
+
+
+@pytest.mark.process
+def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with MovableCluster(
+        Path("cluster"), 1, consensus="raft", flags=(*FAST, "--log-level", "info"), zones=ZONES
+    ) as cluster:
+        shutil.copytree(STORED / "cluster", "cluster", dirs_exist_ok=True)
+        [member] = cluster.nodes
+        cluster.launch(member, ["--hold-command-version"])
+        cluster.await_ready(nodes=[member, cluster.add_data_node(), cluster.add_data_node()])
+        with Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
+            client.put("clock", "", ttl=2)  # The leader compares the versions several times until this key expires.
+            until(lambda: client.get("clock") is None, "the key has expired")
+        assert RAISED not in member.output()
+        member.kill()
+        cluster.launch(member)
+        until(lambda: RAISED in member.output(), RAISED, cluster)

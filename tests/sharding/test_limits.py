@@ -45,7 +45,7 @@ ALL = Range(b"\0", b"\0")
 LARGE = bytes(100_000)
 
 
-@pytest.fixture(params=[11, 12])
+@pytest.fixture(params=[11, 12, 13])
 def keyspace(request):
     """A keyspace in a cluster that is being upgraded, or has been."""
     keyspace = LocalKeyspace()

@@ -112,6 +112,14 @@ class Write(NamedTuple):
     sub: Sub  # The number of this change among all changes of the transaction, in all groups.
 
 
+class DeletedRange(NamedTuple):
+    """A deletion of all keys in a range, except those that its transaction writes. Since command version 13."""
+
+    keys: KeyRange
+    lease: LeaseId = 0  # Delete only the keys of this lease; 0: all.
+    sub: Sub = 0  # As in `Write`, for the first key. The others follow it.
+
+
 MAX_PART_KEYS: Final = 16
 """Maximum number of keys that a transaction of a batch writes."""
 
@@ -355,6 +363,16 @@ class Prepare(Command, frozen=True, tag=20):
     writes: tuple[Write, ...]
 
 
+class LockFirst(Prepare, frozen=True, tag=33):
+    """A `Prepare` that leaves the check of its reads to the coordinator. Since command version 13.
+
+    It locks `reads` even if they have changed. It locks them and `deletions` even if other transactions have locks
+    there, since a busy range may never be free. Reply: `LockedFirst`, `Busy`, `NotMine`, or `TooLate`.
+    """
+
+    deletions: tuple[DeletedRange, ...] = ()  # In their order. They don't overlap.
+
+
 class PrepareBatch(Command, frozen=True, tag=32):
     """Check each part of a batch like a `Prepare`, and lock the keys of those that pass. Since command version 12.
 
@@ -396,6 +414,10 @@ class ExecuteWithinLimits(Execute, frozen=True, tag=31):
     """An `Execute` that fails if it exceeds a limit: see `execution.LIMIT_ERRORS`. Since command version 12."""
 
 
+class ExecuteIfSmall(ExecuteWithinLimits, frozen=True, tag=34):
+    """The same, but the reply is `TooManyKeys` if its deletions would take long. Since command version 13."""
+
+
 class Reserve(Command, frozen=True, tag=30):
     """Lock ranges and keys for a transaction that has not read them yet: see `reservations`.
 
@@ -412,7 +434,8 @@ class Reserve(Command, frozen=True, tag=30):
 class Resolve(Command, frozen=True, tag=22):
     """Turn the intents of these transactions into versions at their timestamps, and release their locks.
 
-    The timestamp `ABORTED` deletes the intents. Transactions that are not prepared here are skipped. Reply: `Done`.
+    The timestamp `ABORTED` deletes the intents. Transactions that are not prepared here are skipped. Reply: `Done`;
+    or `StillPrepared` while a `DeletedRange` has keys left. Then repeat the command.
     """
 
     outcomes: tuple[tuple[TxnId, Timestamp | BatchOutcome], ...]  # See `Outcome.for_groups`.
@@ -560,6 +583,17 @@ class Prepared(Reply, frozen=True, tag=60):
     index: Index
 
 
+class LockedFirst(Prepared, frozen=True, tag=71):
+    """The reply to `LockFirst`. The transaction may commit only after its `rivals` have released their locks."""
+
+    rivals: tuple[tuple[TxnId, Timestamp], ...]  # With the first start of each.
+    changed: KeyRange | None  # A range that has changed since the transaction has read it.
+
+
+class TooManyKeys(Reply, frozen=True, tag=72):
+    """The command was not executed. Its deletions need `LockFirst`."""
+
+
 class BatchPrepared(Reply, frozen=True, tag=70):
     """A batch has its locks, except for the parts at the `refused` places. `index`: as in `Prepared`."""
 
@@ -618,7 +652,7 @@ class TooLate(Reply, frozen=True, tag=65):
 
 
 class StillPrepared(Reply, frozen=True, tag=66):
-    """The transactions that began below the requested floor and still have locks. Resolve them first."""
+    """The transactions that the command concerns, and that still have locks. Resolve them."""
 
     holders: tuple[TxnId, ...]
 
@@ -918,11 +952,13 @@ _RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
 _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
-_LockCommand = Prepare | PrepareBatch | Execute | ExecuteWithinLimits | Reserve | ReserveKeys
+_LockCommand = (
+    Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys
+)
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
 _LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
-_LockReply = Prepared | BatchPrepared | Executed | Reserved
+_LockReply = Prepared | LockedFirst | TooManyKeys | BatchPrepared | Executed | Reserved
 _DataReply = _LockReply | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 
 decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(_LedgerCommand | _DataCommand).decode

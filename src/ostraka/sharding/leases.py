@@ -40,6 +40,7 @@ from ostraka.sharding.commands import (
     ALL_KEYS,
     Answered,
     CorrectLeaseSize,
+    DeletedRange,
     DueLeases,
     EntryTime,
     ExpireLeases,
@@ -56,6 +57,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     Write,
 )
+from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups import overlay, registry
 from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.locks import intersection
@@ -67,7 +69,7 @@ from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of
 
 MAX_LEASES_TOGETHER: Final = 500
 MAX_BYTES_TOGETHER = 256 << 10
-"""Maximum number of expired leases that end in one transaction, and maximum size of their keys if they are several."""
+"""Maximum number of expired leases that end in one transaction, and maximum size of the keys that it lists."""
 
 EXPIRY_INTERVAL: Final[Duration] = 250 * MILLISECOND
 """The time between two checks while a lease has less than a second left."""
@@ -76,7 +78,7 @@ FULL_PAUSE: Final[Duration] = 3 * SECOND
 """The time for which a node refuses puts with a full lease, before it counts the keys again."""
 
 
-Attempt = Callable[[Snapshot, Timestamp, Sequence[Write], Terms], Work[Reply]]
+Attempt = Callable[[Snapshot, Timestamp, Footprint, Terms], Work[Reply]]
 """Runs one attempt of a transaction without reads, with this first start. Returns its outcome, or its refusal."""
 
 
@@ -180,7 +182,7 @@ class Leases:
         """
         while True:
             snapshot = yield from fresh_snapshot(self._ledger)
-            reply = yield from self._attempt(snapshot, snapshot.timestamp, (), terms)
+            reply = yield from self._attempt(snapshot, snapshot.timestamp, Footprint(), terms)
             if isinstance(reply, Failure | Answered) or (isinstance(reply, Outcome) and reply.timestamp):
                 return reply
 
@@ -309,13 +311,12 @@ class Leases:
             if not leases:
                 return snapshot.timestamp
             first_start, some = first_start or snapshot.timestamp, leases[:count]
-            keys = yield from self.keys(some, ALL_KEYS, sys.maxsize if len(some) == 1 else MAX_BYTES_TOGETHER)
-            if len(some) > 1 and _size(keys) > MAX_BYTES_TOGETHER:
+            footprint = yield from self._deletion_of(some)
+            if footprint is None:
                 count = len(some) // 2
                 continue
-            writes = [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)]
             try:
-                attempt = self._attempt(snapshot, first_start, writes, Terms(emptied=some))
+                attempt = self._attempt(snapshot, first_start, footprint, Terms(emptied=some))
                 reply = yield from permitted(self._ledger, snapshot.permissions, attempt)
             except PermissionsChanged:
                 continue
@@ -325,6 +326,17 @@ class Leases:
                 return reply.timestamp
             else:
                 count *= 2
+
+    def _deletion_of(self, leases: tuple[LeaseId, ...]) -> Work[Footprint | None]:
+        """The writes that delete the keys of ending leases. None: together, they have too many."""
+        max_bytes = MAX_BYTES_TOGETHER if len(leases) > 1 or self._knows(VERSION_13) else sys.maxsize
+        keys = yield from self.keys(leases, ALL_KEYS, max_bytes)
+        if _size(keys) <= max_bytes:
+            return Footprint((), [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)])
+        if len(leases) > 1:
+            return None
+        states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
+        return Footprint((), (), [DeletedRange(span, lease) for lease, state in states.items() for span in state.spans])
 
 
 def leases_of(command: Operation) -> tuple[LeaseId, ...]:

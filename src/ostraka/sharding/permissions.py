@@ -98,6 +98,7 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
     in the same old state.
     """
     accepted = False  # True if the ledger accepted the version after all data that the work has seen.
+    has_committed = False  # After that, the work reads only at its own timestamp, and must not be run again.
     act: Any = work.send
     value: Any = None
     before: Step | None = None
@@ -126,15 +127,17 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
             act, value = work.send, (yield step)
         except OstrakaError as error:
             act, value = work.throw, error
+        if has_committed:
+            continue
         if type(step) is Ask and type(step.query) is ReadClock:
             is_current = is_local or before == ReadIndex(ledger)
             accepted = is_current and type(value) is Snapshot and value.permissions <= version
         elif type(value) in (ExecutedBefore, Answered):
             accepted = True  # An earlier call of the same client has executed the request, and only that is shown.
         elif type(ticket) is Ticket:
-            accepted = ticket.timestamp != ABORTED
+            accepted = has_committed = ticket.timestamp != ABORTED
         elif decides:
-            accepted = type(value) is Outcome and value.timestamp != ABORTED
+            accepted = has_committed = type(value) is Outcome and value.timestamp != ABORTED
         elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare | Execute)):
             accepted = False  # These steps see data that may be newer than the last clock.
         before = step

@@ -46,7 +46,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.groups.pages import read_and_unread
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share, size_of
-from ostraka.sharding.recovery import RESOLVE_TIMEOUT, propose
+from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
 from ostraka.sharding.routing import pieces_of
 from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Work, all_of
 
@@ -234,5 +234,5 @@ def are_versions(ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at
         elif outcome is not None and ABORTED < outcome.timestamp <= at:
             complete = False
             if not (yield Released(group, holder, RESOLVE_TIMEOUT)):
-                yield from propose(group, Resolve(((holder, outcome.for_groups),)))
+                yield from resolve(group, Resolve(((holder, outcome.for_groups),)))
     return complete

@@ -21,6 +21,7 @@ from ostraka.sharding.commands import (
     Outcome,
     ReadOutcomes,
     Resolve,
+    StillPrepared,
     Timestamp,
     TxnId,
 )
@@ -60,6 +61,12 @@ def propose(group: GroupId, command: Command, persistent: bool = False) -> Work[
         yield Pause(RETRY_PAUSE)  # Within `except`, compiled code would raise that error again if the work is closed.
 
 
+def resolve(group: GroupId, command: Resolve, persistent: bool = False) -> Work[None]:
+    """Release the locks of decided transactions. A large deletion needs many entries, with other commands between."""
+    while isinstance((yield from propose(group, command, persistent)), StillPrepared):
+        yield Pause(0)
+
+
 def wait_for_holder(ledger: GroupId, group: GroupId, busy: Busy, age: tuple[Timestamp, TxnId] | None) -> Work[None]:
     """Wait until the lock that blocks a transaction is released, and abort its holder if that is allowed.
 
@@ -96,7 +103,7 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
         if isinstance(outcome, Outcome)
     ]
     if known:
-        yield from propose(group, Resolve(tuple(known)))
+        yield from resolve(group, Resolve(tuple(known)))
     if any(isinstance(outcome, Forgotten) for outcome in outcomes):
         yield ReadIndex(group)  # They were resolved long ago, and only a lagging replica still shows their locks.
     for outcome in outcomes:

@@ -46,6 +46,14 @@ def is_plain(command: Put) -> bool:
     return not command.lease and is_blind(command)
 
 
+def plain_writes(command: Txn) -> tuple[Write, ...]:
+    """The writes of a valid transaction that has only plain puts, and so needs no execution. Otherwise none."""
+    puts = [each for each in command.success if isinstance(each, Put) and is_plain(each)]
+    if command.compares or len(puts) < len(command.success) or txns.txn_error(command):
+        return ()
+    return tuple([Write(put.key, put.value, sub) for sub, put in enumerate(puts)])
+
+
 def as_txn(command: Put | DeleteRange | Txn) -> Txn:
     """The command as a transaction. `response_to` turns its result into that of the command."""
     return command if isinstance(command, Txn) else Txn((), (command,))
@@ -64,12 +72,10 @@ def execute(
     `start`: a timestamp that the clock had when the command was received. Later ones are refused as future revisions.
     `budget`: see `txn.execute`. After `RESULTS_OMITTED`, the checks and the reads are incomplete.
     """
+    if writes := plain_writes(command):
+        return TxnDone(UNDECIDED_REVISION, True, (PutDone(UNDECIDED_REVISION),) * len(writes)), writes
     if invalid := txns.txn_error(command):
         return invalid.failure, ()
-    puts = [each for each in command.success if isinstance(each, Put) and is_plain(each)]
-    if not command.compares and len(puts) == len(command.success):  # Its result does not depend on the table.
-        writes = tuple([Write(put.key, put.value, sub) for sub, put in enumerate(puts)])
-        return TxnDone(UNDECIDED_REVISION, True, (PutDone(UNDECIDED_REVISION),) * len(puts)), writes
     try:
         done, changes = txns.execute(table, command, UNDECIDED_REVISION - 1, compacted, budget)
     except TooManyDeletions:
@@ -138,6 +144,9 @@ def with_revision(response: Response, revision: int) -> Response:
     if isinstance(response, PutDone) and response.previous is None and response.revision == UNDECIDED_REVISION:
         return PutDone(revision)
 
+    if response.revision < UNDECIDED_REVISION - 1 and isinstance(response, TxnDone):
+        return response
+
     def decided(number: int) -> int:
         return revision if number >= UNDECIDED_REVISION - 1 else number
 
@@ -152,6 +161,8 @@ def with_revision(response: Response, revision: int) -> Response:
                     each.value,
                     each.lease,
                 )
+                if each.mod_revision >= UNDECIDED_REVISION - 1
+                else each
                 for each in pairs
             ]
         )

@@ -1,11 +1,12 @@
 """The locks of transactions that are prepared in a data group.
 
 Keys that are read have shared locks, keys that are written have exclusive ones. A range that is read is locked as a
-whole, so nobody can create a key in it.
+whole, so nobody can create a key in it. A `DeletedRange` has an exclusive lock as a whole.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -33,6 +34,12 @@ def contains(keys: KeyRange, key: bytes) -> bool:
 
 def overlap(one: KeyRange, other: KeyRange) -> bool:
     return (not one.end or other.start < one.end) and (not other.end or one.start < other.end)
+
+
+def overlaps_any(keys: KeyRange, ranges: Sequence[KeyRange]) -> bool:
+    """True if a range overlaps one of these, which are `merged`."""
+    place = bisect_left(ranges, keys)
+    return any(overlap(keys, each) for each in ranges[max(place - 1, 0) : place + 1])
 
 
 def is_one_key(keys: KeyRange) -> bool:
@@ -79,6 +86,7 @@ class Locks:
         self._readers: Final[dict[bytes, set[TxnId]]] = {}  # The holders of shared locks on single keys.
         self._range_readers: Final[dict[Interval, set[TxnId]]] = {}  # The same for ranges of more than one key.
         self._ranges: Final = WatchIndex()  # It finds those of `_range_readers` that contain a key.
+        self._deleted: Final[dict[TxnId, list[KeyRange]]] = {}  # Few transactions have deleted ranges.
         for key, row in table.scan(b"p", b"q"):
             self._index(txn_of(key[1:]), _decode(row))
 
@@ -97,15 +105,10 @@ class Locks:
         """The size of all prepared writes."""
         return sum([intent_size(write) for prepared in self._prepared.values() for write in prepared.writes])
 
-    def holders_in(self, keys: KeyRange) -> tuple[TxnId, ...]:
-        """The transactions with locks on keys of this range, the oldest first."""
-        found = {
-            txn
-            for txn, prepared in self._prepared.items()
-            if any(overlap(each, keys) for each in prepared.reads)
-            or any(contains(keys, write.key) for write in prepared.writes)
-        }
-        return tuple(sorted(found))
+    def holders_in(self, ranges: Sequence[KeyRange]) -> set[TxnId]:
+        """The transactions with locks on keys of these ranges, which are `merged`."""
+        found = {txn for txn, each in self._prepared.items() if any(overlaps_any(keys, ranges) for keys in each.reads)}
+        return found.union(*map(self.writers, ranges))
 
     def add(self, txn: TxnId, prepared: PreparedTxn) -> None:
         """Lock the keys that the transaction reads and writes. No other transaction may have a conflicting lock."""
@@ -117,6 +120,7 @@ class Locks:
         prepared = self._prepared.pop(txn, None)
         if prepared is None:
             return None
+        self._deleted.pop(txn, None)
         self._table.delete(b"p" + encode_txn(txn))
         for write in prepared.writes:
             self._writers.pop(write.key, None)
@@ -147,6 +151,8 @@ class Locks:
                 found.add(self._writers[key])
             if key in self._readers:
                 found |= self._readers[key]
+            if self._deleted:
+                found |= self._deleters(range_of(key))
             if self._range_readers:
                 ranges.update([each.interval for each in self._ranges.containing(key)])
         for interval in ranges:
@@ -157,23 +163,33 @@ class Locks:
 
     def is_free(self, key: bytes) -> bool:
         """True if this key has no lock of any kind."""
-        if key in self._writers or key in self._readers:
+        if key in self._writers or key in self._readers or self.is_in_deleted_range(key):
             return False
         return not (self._range_readers and list(self._ranges.containing(key)))
 
     def writer(self, key: bytes) -> TxnId | None:
-        """The transaction that will write this key, or None."""
+        """The transaction that has an intent for this key, or None. See also `is_in_deleted_range`."""
         return self._writers.get(key)
 
     def writers(self, keys: KeyRange) -> set[TxnId]:
         """The transactions that will write keys of this range."""
-        if is_one_key(keys):
-            holder = self._writers.get(keys.start)
-            return set() if holder is None else {holder}
-        return {self._writers[key] for key in self._written_keys.between(keys.start, keys.end)}
+        found = self._deleters(keys)
+        if not is_one_key(keys):
+            found.update([self._writers[key] for key in self._written_keys.between(keys.start, keys.end)])
+        elif keys.start in self._writers:
+            found.add(self._writers[keys.start])
+        return found
+
+    def is_in_deleted_range(self, key: bytes) -> bool:
+        return bool(self._deleted) and bool(self._deleters(range_of(key)))
+
+    def _deleters(self, keys: KeyRange) -> set[TxnId]:
+        return {txn for txn, ranges in self._deleted.items() if overlaps_any(keys, ranges)}
 
     def _index(self, txn: TxnId, prepared: PreparedTxn) -> None:
         self._prepared[txn] = prepared
+        if prepared.deletions:
+            self._deleted[txn] = [each.keys for each in prepared.deletions]
         for write in prepared.writes:
             self._writers[write.key] = txn
             self._written_keys.add(write.key)

@@ -9,7 +9,18 @@ from __future__ import annotations
 import msgspec
 
 from ostraka.model.ids import Index
-from ostraka.sharding.commands import BatchPrepared, Executed, KeyRange, Prepared, Reserved, Timestamp, TxnId, Write
+from ostraka.sharding.commands import (
+    BatchPrepared,
+    DeletedRange,
+    Executed,
+    KeyRange,
+    LockedFirst,
+    Prepared,
+    Reserved,
+    Timestamp,
+    TxnId,
+    Write,
+)
 
 
 class LedgerState(msgspec.Struct, array_like=True):
@@ -59,4 +70,5 @@ class PreparedTxn(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first_start: Timestamp
     reads: tuple[KeyRange, ...]
     writes: tuple[Write, ...]  # In the order of `sub`.
-    reply: Prepared | BatchPrepared | Executed | Reserved  # The reply to its command, for repetitions.
+    reply: Prepared | LockedFirst | BatchPrepared | Executed | Reserved  # The reply to its command, for repetitions.
+    deletions: tuple[DeletedRange, ...] = ()  # The parts whose keys are not removed yet.

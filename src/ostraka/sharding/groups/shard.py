@@ -55,10 +55,12 @@ from ostraka.sharding.commands import (
     ChangePage,
     CloseHistory,
     CompactHistory,
+    DeletedRange,
     Done,
     Drop,
     Execute,
     Executed,
+    ExecuteIfSmall,
     ExecuteWithinLimits,
     Floor,
     FoundAt,
@@ -75,6 +77,8 @@ from ostraka.sharding.commands import (
     ListPrepared,
     Load,
     Loaded,
+    LockedFirst,
+    LockFirst,
     NotMine,
     Part,
     Prepare,
@@ -95,11 +99,13 @@ from ostraka.sharding.commands import (
     StillPrepared,
     Timestamp,
     TooLate,
+    TooManyKeys,
     Tried,
     TxnId,
     Write,
     encode,
 )
+from ostraka.sharding.groups import deletions
 from ostraka.sharding.groups.changes import read_changes, read_history, sample_keys
 from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
 from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
@@ -157,9 +163,11 @@ class Shard(GroupMachine):
         self._first_ranges: Final = ranges
         self.commands = {
             Prepare: self._prepare,
+            LockFirst: self._lock_first,
             PrepareBatch: self._prepare_batch,
             Execute: self._execute,
             ExecuteWithinLimits: self._execute,
+            ExecuteIfSmall: self._execute,
             Reserve: self._reserve,
             Resolve: self._resolve,
             Floor: self._raise_floor,
@@ -191,6 +199,7 @@ class Shard(GroupMachine):
         # The present entry's limits for results: for `Execute` at False, and for `ExecuteWithinLimits` at True.
         self._budgets: dict[bool, ResultBudget] = {}
         self._deleted_bytes = self._previous_bytes = 0
+        self._rows_to_try = self._rows_to_remove = deletions.ROWS_PER_ENTRY
         if self._state.prepared is None:
             self._state.prepared = entry.index - 1
 
@@ -271,6 +280,8 @@ class Shard(GroupMachine):
 
     def _may_lack_version(self, key: bytes, needed: Index) -> bool:
         """True if the key has an intent that may be committed in a snapshot that needs this entry."""
+        if self._locks.is_in_deleted_range(key):
+            return True
         writer = self._locks.writer(key)
         prepared = None if writer is None else self._locks.get(writer)
         return prepared is not None and not isinstance(prepared.reply, Reserved) and prepared.reply.index <= needed
@@ -306,7 +317,7 @@ class Shard(GroupMachine):
         if timestamp < self._state.compacted or self._holdings.at(key).holding not in READABLE:
             return None
         pair = mvcc.current(self._table, key)
-        if pair is None or pair.mod_revision > timestamp:
+        if pair is None or pair.mod_revision > timestamp or self._locks.is_in_deleted_range(key):
             return None
         if keys_only:
             pair = msgspec.structs.replace(pair, value=b"")
@@ -327,6 +338,19 @@ class Shard(GroupMachine):
         if not all(write.key for write in command.writes):
             return error_messages.EMPTY_KEY
         return self._prepare_refusal(command)
+
+    def _lock_first(self, command: LockFirst) -> Reply:
+        locks, reads, writes = self._locks, command.reads, _in_order(command.writes)
+        deleted = [each.keys for each in command.deletions]
+        refused = self._earlier_reply(command.txn) or self._not_lockable([*reads, *deleted], writes)
+        if found := refused or self._busy((), writes):
+            return found
+        if not all(write.key for write in writes):
+            return error_messages.EMPTY_KEY
+        rivals = sorted(locks.holders_in(deleted).union(*map(locks.writers, reads)))
+        changed = next((keys for keys in reads if changed_since(self._table, keys, command.txn.start)), None)
+        reply = LockedFirst(self._index, tuple(map(locks.with_age, rivals)), changed)
+        return self._lock(command, reads, writes, reply, command.deletions)
 
     def write(self, writes: tuple[Write, ...], timestamp: Timestamp) -> None:
         """Write the versions of a transaction that has committed at this timestamp."""
@@ -373,7 +397,7 @@ class Shard(GroupMachine):
 
     def _may_read(self, key: bytes, written: Container[bytes]) -> bool:
         """True if a part of a batch can get a shared lock on this key."""
-        if not key or key in written or self._locks.writer(key) is not None:
+        if not key or key in written or self._locks.writer(key) is not None or self._locks.is_in_deleted_range(key):
             return False
         return self._holdings.at(key).holding in LOCKABLE
 
@@ -392,6 +416,12 @@ class Shard(GroupMachine):
         if known := self._earlier_reply(command.txn):
             return known
         asked = command.command
+        if isinstance(command, ExecuteIfSmall):
+            limit = max(self._rows_to_try, deletions.MIN_ROWS)
+            cost = deletions.deletion_cost(self._table, asked, limit)
+            self._rows_to_try -= cost
+            if cost > limit:
+                return TooManyKeys()
         response: Response | Failure
         reads: tuple[KeyRange, ...] = ()
         writes: tuple[Write, ...]
@@ -488,12 +518,14 @@ class Shard(GroupMachine):
         reads: tuple[KeyRange, ...],
         writes: tuple[Write, ...],
         reply: Prepared | Executed | Reserved,
+        deleted: tuple[DeletedRange, ...] = (),
     ) -> Reply:
-        self._locks.add(command.txn, PreparedTxn(command.first_start, reads, writes, reply))
+        self._locks.add(command.txn, PreparedTxn(command.first_start, reads, writes, reply, deleted))
         self._state.prepared = self._index
         return reply
 
     def _resolve(self, command: Resolve) -> Reply:
+        unfinished = []
         for txn, outcome in command.outcomes:
             prepared = self._locks.remove(txn)
             if prepared is None:
@@ -502,13 +534,32 @@ class Shard(GroupMachine):
                 self.write_parts(prepared.writes, outcome.timestamp, set(outcome.skipped))
             elif outcome != ABORTED:
                 self.write(prepared.writes, outcome)
+                if prepared.deletions and (rest := self._remove_keys(prepared.deletions, outcome)):
+                    self._locks.add(txn, PreparedTxn(prepared.first_start, (), (), prepared.reply, rest))
+                    unfinished.append(txn)
             timestamp = outcome.timestamp if isinstance(outcome, BatchOutcome) else outcome
             last = self._state.last_commit
             if timestamp > (ABORTED if last is None else last[1]):
                 self._state.last_commit = txn, timestamp
             if txn.start >= self._state.floor:  # The floor refuses all others.
                 self._resolved.add(encode_txn(txn), _WAS_ABORTED if timestamp == ABORTED else b"")
-        return Done()
+        return StillPrepared(tuple(unfinished)) if unfinished else Done()
+
+    def _remove_keys(self, ranges: tuple[DeletedRange, ...], timestamp: Timestamp) -> tuple[DeletedRange, ...]:
+        """Delete the first keys of these ranges, up to the limit of the entry. Returns the rest."""
+        self._newest = max(self._newest, timestamp)
+        for place, deleted in enumerate(ranges):
+            sub = deleted.sub
+            for row in deletions.present_rows(self._table, deleted):
+                if self._rows_to_remove <= 0:
+                    rest = DeletedRange(KeyRange(mvcc.key_of(row), deleted.keys.end), deleted.lease, sub)
+                    return rest, *ranges[place + 1 :]
+                self._rows_to_remove -= mvcc.row_cost(row)
+                if mvcc.revision_of(row) != timestamp:
+                    old = mvcc.delete_row(self._table, row, timestamp, sub)
+                    self._changes.append(Change(timestamp, old.key, self._kept(old), None, sub))
+                    sub += 1
+        return ()
 
     def _write(self, write: Write, timestamp: Timestamp, sub: int) -> None:
         """Turn an intent into a version. The deletion of a key that does not exist changes nothing."""
@@ -585,7 +636,7 @@ class Shard(GroupMachine):
         if refused := self._holdings.outdated(command, READABLE):
             return refused
         self._holdings.hold(command, Holding.OWNED if command.undo else Holding.FROZEN)
-        return Frozen(self._locks.holders_in(command.range))
+        return Frozen(tuple(sorted(self._locks.holders_in([command.range]))))
 
     def _load_versions(self, command: Load) -> Reply:
         if not is_valid(command):

@@ -8,7 +8,6 @@ keys, it does these steps for them at once. Small transactions that run at the s
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from operator import attrgetter
 from typing import Final, TypeVar
 
 from ostraka.database.commands import (
@@ -31,7 +30,8 @@ from ostraka.sharding.commands import (
     DecideOnTerms,
     Execute,
     Forgotten,
-    KeyRange,
+    LockedFirst,
+    LockFirst,
     NotMine,
     Outcome,
     Prepare,
@@ -45,11 +45,11 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
+from ostraka.sharding.footprints import Footprint, lock_commands
 from ostraka.sharding.groups import overlay
 from ostraka.sharding.read_memory import Share
-from ostraka.sharding.recovery import propose, wait_for_holder
-from ostraka.sharding.routing import parts_by_owner
-from ostraka.sharding.steps import Ask, Pause, Propose, Start, Together, Work
+from ostraka.sharding.recovery import propose, resolve, wait_for_holder
+from ostraka.sharding.steps import Applied, Ask, Pause, Propose, Start, Together, Work
 from ostraka.sharding.writes.batches import UNDECIDED, Batches
 from ostraka.sharding.writes.key_queues import KeyQueues
 
@@ -60,6 +60,12 @@ WRITE_MEMORY_FACTOR: Final = 8
 
 CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
+
+
+_Commands = Sequence[tuple[GroupId, Prepare]]
+
+Reevaluate = Callable[[], Work[Terms | None]]
+"""Evaluates a transaction again while it has its locks. Returns its new terms; None if it needs other locks now."""
 
 
 class Attempts:
@@ -104,31 +110,90 @@ class Attempts:
         return TxnId(start, self._node, self._life, self._number)
 
     def run_on_terms(
-        self, snapshot: Snapshot, first_start: Timestamp, writes: Sequence[Write], terms: Terms
+        self, snapshot: Snapshot, first_start: Timestamp, footprint: Footprint, terms: Terms
     ) -> Work[Reply]:
-        txn = self.new_txn(snapshot.timestamp)
-        return self.run(txn, first_start, prepares(snapshot, txn, first_start, (), writes), b"", terms)
+        return self.run(self.new_txn(snapshot.timestamp), first_start, snapshot, footprint, terms)
 
     def run(
         self,
         txn: TxnId,
         first_start: Timestamp,
-        commands: Sequence[tuple[GroupId, Prepare]],
-        request: bytes,
+        snapshot: Snapshot,
+        footprint: Footprint,
         terms: Terms,
+        request: bytes = b"",
+        reevaluate: Reevaluate | None = None,
     ) -> Work[Reply]:
         """Run one attempt of a transaction: lock its keys in all groups at the same time, then let the ledger decide.
 
         Returns the commit's `Outcome`, or the reply that is the reason why it was not executed.
         """
+        commands = lock_commands(footprint, snapshot, txn, first_start)
+        if commands and isinstance(commands[0][1], LockFirst):
+            return self._lock_first(txn, first_start, commands, terms, request, reevaluate)
+        return self._prepare(txn, first_start, commands, terms, request)
+
+    def _prepare(
+        self, txn: TxnId, first_start: Timestamp, commands: _Commands, terms: Terms, request: bytes
+    ) -> Work[Reply]:
+        """Commit a transaction whose reads the groups check."""
         if self._cautious:
             expected = yield from self._expected_refusal(commands)
             if expected is not None:
                 return expected
         # The ledger gets its `Prepare` together with the `Decide`, after all other groups.
         own = next((command for group, command in commands if group == self._ledger), None)
-        if own is not None:
-            commands = [each for each in commands if each[0] != self._ledger]
+        locked = yield from self._lock_all(txn, first_start, [each for each in commands if each[0] != self._ledger])
+        if isinstance(locked, Reply):
+            return locked
+        decide = _decision(txn, _entries(locked), request, first_start, terms)
+        if own is None:
+            return (yield from self.decide(decide))
+        yield from self.end_reservation(request)
+        decided = yield from self.decide(decide, own=own)
+        if isinstance(decided, Busy):
+            yield from wait_for_holder(self._ledger, self._ledger, decided, (first_start, txn))
+        return decided
+
+    def _lock_first(
+        self,
+        txn: TxnId,
+        first_start: Timestamp,
+        commands: _Commands,
+        terms: Terms,
+        request: bytes,
+        reevaluate: Reevaluate | None,
+    ) -> Work[Reply]:
+        """Lock the keys, wait for earlier holders, and commit. If the reads are outdated by then, repeat them first."""
+        yield from self.end_reservation(request)
+        locked = yield from self._lock_all(txn, first_start, commands)
+        if isinstance(locked, Reply):
+            return locked
+        replies = {group: reply for group, reply in locked.items() if isinstance(reply, LockedFirst)}
+        changed = [reply.changed for reply in replies.values() if reply.changed is not None]
+        confirmed: Terms | None = terms
+        try:
+            for group, reply in replies.items():
+                yield from self._wait_for_rivals(group, reply, (first_start, txn))
+            if changed or any(command.reads and replies[group].rivals for group, command in commands):
+                confirmed = None if reevaluate is None else (yield from reevaluate())
+        except NotExecuted as error:
+            yield from self.end(txn, ABORTED, _entries(locked))
+            raise error
+        if confirmed is None:
+            yield from self.end(txn, ABORTED, _entries(locked))
+            return Changed(changed[0]) if changed else Outcome(ABORTED)
+        return (yield from self.decide(_decision(txn, _entries(locked), request, first_start, confirmed)))
+
+    def _wait_for_rivals(self, group: GroupId, reply: LockedFirst, age: tuple[Timestamp, TxnId]) -> Work[None]:
+        for holder, first_start in reply.rivals:
+            yield Applied(group, reply.index)  # A replica that lags may not have the rival's locks yet.
+            yield from wait_for_holder(self._ledger, group, Busy(holder, first_start), age)
+
+    def _lock_all(
+        self, txn: TxnId, first_start: Timestamp, commands: _Commands
+    ) -> Work[dict[GroupId, Prepared] | Reply]:
+        """Lock keys in all these groups, or in none. Returns their replies, or one refusal."""
         refusals: list[Reply] = []
         replies: list[Reply | Exception]
         if len(commands) == 1:  # Without locks in other groups, waiting for a lock can't cause a deadlock.
@@ -137,22 +202,13 @@ class Attempts:
             replies = yield Together(tuple([self.lock(txn, first_start, *each, refusals) for each in commands]))
         else:
             replies = []
-        locked = [
-            (group, reply.index)
-            for (group, _), reply in zip(commands, replies, strict=True)
-            if isinstance(reply, Prepared)
-        ]
+        locked = {
+            group: reply for (group, _), reply in zip(commands, replies, strict=True) if isinstance(reply, Prepared)
+        }
         if len(locked) == len(commands):
-            decide = _decision(txn, tuple(locked), request, first_start, terms)
-            if own is None:
-                return (yield from self.decide(decide))
-            yield from self.end_reservation(request)
-            decided = yield from self.decide(decide, own=own)
-            if isinstance(decided, Busy):
-                yield from wait_for_holder(self._ledger, self._ledger, decided, (first_start, txn))
-            return decided
+            return locked
         self.note_refusal()
-        yield from self.end(txn, ABORTED, locked)
+        yield from self.end(txn, ABORTED, _entries(locked))
         blocked: tuple[GroupId, Busy] | None = None
         for (group, _), reply in zip(commands, replies, strict=True):
             if isinstance(reply, Exception):
@@ -165,7 +221,7 @@ class Attempts:
         yield from wait_for_holder(self._ledger, *blocked, (first_start, txn))
         return blocked[1]
 
-    def _expected_refusal(self, commands: Sequence[tuple[GroupId, Prepare]]) -> Work[Reply | None]:
+    def _expected_refusal(self, commands: _Commands) -> Work[Reply | None]:
         """Ask the groups without locks if they would refuse an attempt, so that it blocks no other one."""
         self._cautious -= 1
         for group, command in commands:
@@ -282,7 +338,7 @@ class Attempts:
         """
         for group, _ in prepared:
             if at_once:
-                yield Start(propose(group, Resolve(((txn, timestamp),)), persistent=True))
+                yield Start(resolve(group, Resolve(((txn, timestamp),)), persistent=True))
             elif group in self._ended:
                 self._ended[group].append((txn, timestamp))
             else:
@@ -295,13 +351,17 @@ class Attempts:
             yield Pause(0)
         finally:
             outcomes = self._ended.pop(group)
-        yield from propose(group, Resolve(tuple(outcomes)), persistent=True)
+        yield from resolve(group, Resolve(tuple(outcomes)), persistent=True)
 
 
 def with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[T]:
     """Run a work that commits these writes. Raises Overloaded if other requests use the memory that they need."""
     share.add(WRITE_MEMORY_FACTOR * sum([overlay.intent_size(write) for write in writes]))
     return (yield from work)
+
+
+def _entries(locked: dict[GroupId, Prepared]) -> tuple[tuple[GroupId, Index], ...]:
+    return tuple([(group, reply.index) for group, reply in locked.items()])
 
 
 def _decision(
@@ -311,15 +371,3 @@ def _decision(
     if terms == Terms():
         return Decide(txn, locked, request, first_start)
     return DecideOnTerms(txn, locked, request, first_start, terms)
-
-
-def prepares(
-    snapshot: Snapshot, txn: TxnId, first_start: Timestamp, reads: Iterable[KeyRange], writes: Iterable[Write]
-) -> list[tuple[GroupId, Prepare]]:
-    """The command for each group that owns some of the keys. All are made from one range map.
-
-    With a newer map, a key might belong to a group that has already prepared this attempt without that key. It would
-    reply as before, and the write would be lost.
-    """
-    parts = parts_by_owner(snapshot.ranges, reads, writes, attrgetter("key"))
-    return [(group, Prepare(txn, first_start, read, written)) for group, read, written in parts]

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ostraka.database import results
 from ostraka.database.commands import (
     Compare,
+    DeleteDone,
     DeleteRange,
     Failure,
     LeaseId,
@@ -29,44 +30,79 @@ from ostraka.database.commands import (
 from ostraka.database.error_messages import LEASE_NOT_FOUND, RESULTS_TOO_LARGE
 from ostraka.database.etcd_enums import CompareTarget
 from ostraka.database.lease import row_key
-from ostraka.database.mvcc import OPEN_END, append_change, put_error
+from ostraka.database.mvcc import OPEN_END, append_change, is_point_read, put_error
 from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
-from ostraka.sharding.commands import UNDECIDED_REVISION, KeyRange, ListHeldRanges, Snapshot, Timestamp, Write
+from ostraka.sharding import footprints
+from ostraka.sharding.commands import (
+    UNDECIDED_REVISION,
+    DeletedRange,
+    KeyRange,
+    ListHeldRanges,
+    ReadKeys,
+    Snapshot,
+    Timestamp,
+)
+from ostraka.sharding.footprints import Footprint
+from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.execution import as_txn, execute, is_blind, response_to
-from ostraka.sharding.groups.locks import merged, overlap
+from ostraka.sharding.groups.locks import contains, merged, overlaps_any
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
-from ostraka.sharding.read_memory import Share
-from ostraka.sharding.reads import RANGE_TOO_LARGE, read_snapshot
-from ostraka.sharding.routing import keys_of, parts_of
+from ostraka.sharding.read_memory import Share, size_of
+from ostraka.sharding.reads import RANGE_TOO_LARGE, fresh_snapshot, read_keys, read_snapshot
+from ostraka.sharding.routing import keys_of, owner_of, parts_of
 from ostraka.sharding.steps import Ask, Work
-
-Evaluated = tuple[Response | Failure, Sequence[Write], Sequence[KeyRange]]
-"""The command's result, its writes, and the keys that it has read."""
 
 
 class Evaluation:
     """The execution of one command on the keys as they were at a snapshot's timestamp. Nothing is changed.
 
     It loads only the keys that the writes depend on. Reads that can't see the command's writes go to the groups.
+    So do deletions of many keys, which become a `DeletedRange`.
     """
 
     def __init__(self, ledger: GroupId, snapshot: Snapshot, command: Put | DeleteRange | Txn, share: Share) -> None:
+        self.later_result: Response | Failure | None = None  # The result of `run_again`.
         self._ledger: Final = ledger
         self._snapshot: Final = snapshot
         self._command: Final = command
         self._share: Final = share
         self._parts: Final = list(parts_of(command))
+        self._whole: list[DeleteRange] = []  # The deletions whose keys are not loaded.
+        self._deletions: Final[list[DeletedRange]] = []  # Those of them that are executed.
+        self._deleted_bytes = 0
+        self._only_counts = False
         self._written: list[KeyRange] = []
         if any(isinstance(part, Range) for part in self._parts):
             self._written = merged([keys_of(part) for part in self._parts if isinstance(part, Put | DeleteRange)])
 
-    def run(self, leases: Sequence[LeaseId] = ()) -> Work[Evaluated]:
-        """`leases`: those of the command that exist."""
+    def delete_whole_ranges(self, even_small: bool) -> Work[None]:
+        """Use a `DeletedRange` where that is possible, if the ranges have many keys. This needs command version 13."""
+        deletions, count = separate_deletions(self._command), 0
+        for each in () if even_small else deletions:
+            found = yield from self._read(Range(each.key, each.range_end, count_only=True))
+            count += found.count if isinstance(found, RangeDone) else 0
+        if even_small or count > footprints.MAX_LISTED_KEYS:
+            self._whole = deletions
+
+    def run_again(self, leases: Sequence[LeaseId]) -> Work[tuple[Response | Failure, Footprint]]:
+        """Run on a fresh snapshot. Other writers wait meanwhile, so deleted keys are only counted."""
+        self._share.clear()
+        snapshot = yield from fresh_snapshot(self._ledger)
+        later = Evaluation(self._ledger, snapshot, self._command, self._share)
+        later._whole, later._only_counts = self._whole, True
+        result, footprint = yield from later.run(leases)
+        self.later_result = result
+        return result, footprint
+
+    def run(self, leases: Sequence[LeaseId] = ()) -> Work[tuple[Response | Failure, Footprint]]:
+        """The command's result, and the locks that it needs. `leases`: those of the command that exist."""
         if isinstance(self._command, Put) and self._command.lease and not leases:
-            return put_error(self._command) or LEASE_NOT_FOUND, (), ()  # In a `Txn`, etcd looks for the key first.
+            return put_error(self._command) or LEASE_NOT_FOUND, Footprint()  # A `Txn` looks for the key first.
+        if (gets := (yield from self._only_gets())) is not None:
+            return gets, Footprint()
         reading = [part for part in self._parts if not (isinstance(part, Put) and is_blind(part))]
-        needed = [part for part in reading if not (isinstance(part, Range) and self._is_independent(part))]
+        needed = [part for part in reading if not self._goes_to_groups(part)]
         loaded = Overlay(_NoRows(), is_limited=False)
         for lease in leases:
             loaded.put(row_key(lease), b"")
@@ -76,7 +112,7 @@ class Evaluation:
                 found = yield from self._read(query)
                 if isinstance(found, Failure):
                     is_deletion = keys_only and any(isinstance(part, DeleteRange) for part in needed)
-                    return DELETION_TOO_LARGE if is_deletion and found is RESULTS_TOO_LARGE else found, (), ()
+                    return DELETION_TOO_LARGE if is_deletion and found is RESULTS_TOO_LARGE else found, Footprint()
                 for pair in found.kvs:
                     if loaded.get(b"c" + pair.key) is None:
                         append_change(loaded, pair, 0)
@@ -90,15 +126,59 @@ class Evaluation:
             self._share.add(max(budget.result_bytes - self._share.used, 0))  # They replace what was loaded.
             done = yield from self._with_independent_reads(txn, done)
         if isinstance(done, Failure):
-            return done, (), ()
+            return done, Footprint()
+        if self._deleted_bytes + table.deleted_bytes > overlay.MAX_DELETED_BYTES:
+            return DELETION_TOO_LARGE, Footprint()
+        if not (writes or self._deleted_bytes):
+            return response_to(self._command, done), Footprint()
         read = set(map(keys_of, reading))  # A blind put does not depend on its key.
-        return response_to(self._command, done), writes, [keys for keys in table.reads if keys in read]
+        footprint = Footprint([keys for keys in table.reads if keys in read], writes, self._deletions)
+        return response_to(self._command, done), footprint
 
-    def _is_independent(self, query: Range) -> bool:
-        """True if no write of the command can change the answer."""
-        keys, written = keys_of(query), self._written
-        place = bisect_left(written, keys)
-        return query.revision > 0 or not any(overlap(keys, each) for each in written[max(place - 1, 0) : place + 1])
+    def _only_gets(self) -> Work[TxnDone | Failure | None]:
+        """A fast path for a transaction that only gets single keys: one query for each group. None: it does more."""
+        command, at = self._command, self._snapshot.timestamp
+        if not isinstance(command, Txn) or command.compares or command.failure:
+            return None
+        places: dict[GroupId, list[int]] = {}
+        keys: list[bytes] = []
+        for each in command.success:
+            if not (isinstance(each, Range) and each.key and is_point_read(each)) or each.revision:
+                return None
+            places.setdefault(owner_of(self._snapshot.ranges, each.key), []).append(len(keys))
+            keys.append(each.key)
+        responses: list[Response] = [RangeDone(at)] * len(keys)
+        for group, some in places.items():
+            query = ReadKeys([keys[place] for place in some], [at] * len(some), self._snapshot.needed.get(group, 0))
+            answers = yield from read_keys(group, query)
+            self._share.add(size_of([pairs[0] for pairs in answers if pairs]))
+            if self._share.used > results.MAX_RESULT_BYTES:
+                return RESULTS_TOO_LARGE
+            for place, pairs in zip(some, answers, strict=True):
+                if pairs is not None:
+                    responses[place] = RangeDone(at, pairs, False, len(pairs))
+                    continue
+                found = yield from self._read(Range(keys[place]))
+                if isinstance(found, Failure):
+                    return found
+                responses[place] = found
+        return TxnDone(at, True, tuple(responses))
+
+    def _goes_to_groups(self, part: object) -> bool:
+        """True for the deletion of a whole range, and for a read whose answer no write of the command can change."""
+        if isinstance(part, Range):
+            return part.revision > 0 or not (self._written and overlaps_any(keys_of(part), self._written))
+        return isinstance(part, DeleteRange) and part in self._whole
+
+    def _delete(self, deletion: DeleteRange) -> Work[DeleteDone | Failure]:
+        only_counts = self._only_counts and not deletion.prev_kv
+        query = Range(deletion.key, deletion.range_end, keys_only=not deletion.prev_kv, count_only=only_counts)
+        found = yield from self._read(query)
+        if isinstance(found, Failure):
+            return DELETION_TOO_LARGE if found is RESULTS_TOO_LARGE and query.keys_only else found
+        self._deletions.append(DeletedRange(keys_of(deletion)))
+        self._deleted_bytes += overlay.DELETED_KEY_BYTES * found.count + sum([len(pair.key) for pair in found.kvs])
+        return DeleteDone(UNDECIDED_REVISION, found.count, found.kvs if deletion.prev_kv else ())
 
     def _read(self, query: Range) -> Work[RangeDone | Failure]:
         at = query.revision if query.revision > 0 else self._snapshot.timestamp
@@ -106,22 +186,40 @@ class Evaluation:
         return RESULTS_TOO_LARGE if found is RANGE_TOO_LARGE else found
 
     def _with_independent_reads(self, command: Txn, done: TxnDone) -> Work[TxnDone | Failure]:
-        """Answer the reads whose keys were not loaded."""
+        """Answer the reads and deletions whose keys were not loaded."""
         responses: list[Response] = []
         for operation, response in zip(
             command.success if done.succeeded else command.failure, done.responses, strict=True
         ):
             found: Response | Failure = response
-            if isinstance(operation, Range) and self._is_independent(operation):
+            if isinstance(operation, Range) and self._goes_to_groups(operation):
                 found = yield from self._read(operation)
                 if isinstance(found, RangeDone):
                     found = replace(found, revision=response.revision)
+            elif isinstance(operation, DeleteRange) and self._goes_to_groups(operation):
+                found = yield from self._delete(operation)
             elif isinstance(operation, Txn) and isinstance(response, TxnDone):
                 found = yield from self._with_independent_reads(operation, response)
             if isinstance(found, Failure):
                 return found
             responses.append(found)
         return TxnDone(done.revision, done.succeeded, tuple(responses))
+
+
+def separate_deletions(command: Put | DeleteRange | Txn) -> list[DeleteRange]:
+    """The deletions of ranges in which the command has no other write."""
+    writes = [part for part in parts_of(command) if isinstance(part, Put | DeleteRange)]
+    ranges = [part for part in writes if isinstance(part, DeleteRange) and part.key and part.range_end]
+    if not ranges:
+        return []
+    written = sorted(map(keys_of, writes))
+    whole = set(merged(written))
+
+    def is_alone(keys: KeyRange) -> bool:
+        second = bisect_left(written, KeyRange(keys.start, b"")) + 1
+        return keys in whole and not (second < len(written) and contains(keys, written[second].start))
+
+    return [part for part in ranges if is_alone(keys_of(part))]
 
 
 def _with_future_revisions(command: Txn, now: Timestamp) -> Txn:

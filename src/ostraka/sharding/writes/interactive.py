@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from ostraka.database import results
 from ostraka.database.commands import (
     VERSION_12,
+    VERSION_13,
     DeleteRange,
     Failure,
     Range,
@@ -24,10 +25,12 @@ from ostraka.errors import (
     Refused,
 )
 from ostraka.model.ids import GroupId
+from ostraka.sharding import footprints
 from ostraka.sharding.commands import (
     AbortRequest,
     Busy,
     Changed,
+    DeletedRange,
     ExecutedBefore,
     KeyRange,
     Leased,
@@ -41,6 +44,7 @@ from ostraka.sharding.commands import (
     Value,
     Write,
 )
+from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.locks import is_one_key, merged, range_of
 from ostraka.sharding.groups.registry import LEASE_FULL
@@ -58,7 +62,7 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Work
 from ostraka.sharding.tickets import ticket_of_commit
-from ostraka.sharding.writes.attempts import Attempts, prepares, with_room_for
+from ostraka.sharding.writes.attempts import Attempts, with_room_for
 
 
 class Committed(NamedTuple):
@@ -118,12 +122,15 @@ class Committer:
         start = read_at or snapshot.timestamp
         first_start = min(first_start or start, start)  # The ledger would never forget a request from the future.
         locked = dict.fromkeys(reads)
-        values = yield from self._last_writes(snapshot, start, writes, locked)
+        deletions: list[DeletedRange] = []
+        values = yield from self._last_writes(snapshot, start, writes, locked, deletions)
         if values == COMPACTED:
             return (yield from self._earlier_result(request, start, first_start, TooLate()))
         if isinstance(values, Failure):
             raise Refused(values.message)
-        if not values and (read_at or not writes):  # A range that is empty in an old snapshot may have keys by now.
+        if not (values or deletions) and (
+            read_at or not writes
+        ):  # A range that is empty in an old snapshot may have keys by now.
             return Committed(start)  # All that it has read is from one snapshot.
         entered: list[bytes] = []
         timestamp: Timestamp = 0
@@ -135,7 +142,7 @@ class Committer:
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self._ledger)
                     return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
-            if not is_reserved and self._attempts.has_company(len(entered)):
+            if not (is_reserved or deletions) and self._attempts.has_company(len(entered)):
                 timestamp = yield from self._attempts.batches.commit(
                     ticket_of_commit(locked, values, (request, start, first_start))
                 )
@@ -143,7 +150,7 @@ class Committer:
                     return Committed(timestamp)
                 self._attempts.note_refusal()
             changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
-            commit = self._commit(snapshot, start, locked, changes, request, first_start)
+            commit = self._commit(snapshot, start, Footprint(list(locked), changes, deletions), request, first_start)
             if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
                 commit = self._memory.run(partial(with_room_for, changes, commit))
             done = yield from commit
@@ -159,20 +166,17 @@ class Committer:
         self,
         snapshot: Snapshot,
         start: Timestamp,
-        reads: Iterable[KeyRange],
-        writes: Sequence[Write],
+        footprint: Footprint,
         request: bytes,
         first_start: Timestamp,
     ) -> Work[Committed]:
         """Begin new attempts until one succeeds, or it is clear that none can succeed."""
-        pause = MOVE_PAUSE
+        pause, writes = MOVE_PAUSE, footprint.writes
         leases = tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)}))
         terms = self._leases.terms(leases, writes)
         while True:
             txn = self._attempts.new_txn(start)
-            reply = yield from self._attempts.run(
-                txn, first_start, prepares(snapshot, txn, first_start, reads, writes), request, terms
-            )
+            reply = yield from self._attempts.run(txn, first_start, snapshot, footprint, terms, request)
             if isinstance(reply, Outcome) and reply.timestamp:
                 return Committed(reply.timestamp)
             if isinstance(reply, Busy) or (reply == LEASE_FULL and (yield from self._leases.find_room(terms))):
@@ -197,8 +201,12 @@ class Committer:
         start: Timestamp,
         writes: Iterable[Write | DeleteRange],
         locked: dict[KeyRange, None],
+        deletions: list[DeletedRange],
     ) -> Work[dict[bytes, Value] | Failure]:
-        """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`."""
+        """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`.
+
+        If the deleted ranges have many keys, it adds them to `deletions`, and omits their keys.
+        """
         values: dict[bytes, Value] = {}
         order, ranges = SortedKeys(values), []
         for write in writes:
@@ -213,7 +221,13 @@ class Committer:
             return values
         locked.update(dict.fromkeys(ranges))
         deleted = yield from self._memory.run(partial(self._keys_in, snapshot, start, ranges))
-        return deleted if isinstance(deleted, Failure) else {**dict.fromkeys(deleted), **values}
+        if isinstance(deleted, Failure):
+            return deleted
+        is_large = len(deleted) - len(ranges) > footprints.MAX_LISTED_KEYS and len(ranges) < footprints.MAX_PIECES // 2
+        if is_large and self._attempts.knows(VERSION_13):
+            deletions += [DeletedRange(keys) for keys in merged(ranges)]
+            return values
+        return {**dict.fromkeys(deleted), **values}
 
     def _keys_in(
         self, snapshot: Snapshot, at: Timestamp, ranges: Iterable[KeyRange], share: Share

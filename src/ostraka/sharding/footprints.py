@@ -1,0 +1,61 @@
+"""The keys that a transaction reads and writes, and the commands that lock them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from ostraka.errors import Refused
+from ostraka.model.ids import GroupId
+from ostraka.sharding.commands import DeletedRange, KeyRange, LockFirst, Prepare, Snapshot, Timestamp, TxnId, Write
+from ostraka.sharding.routing import parts_by_owner, pieces_of
+
+MAX_LISTED_KEYS = 200
+"""A transaction that deletes more keys names their ranges instead, and the groups remove them in steps."""
+SUBS_PER_PIECE: Final = 400_000
+"""The numbers of changes that each piece of a deleted range gets. A request may delete fewer keys than this."""
+MAX_PIECES: Final = 10_000
+
+
+class Footprint(NamedTuple):
+    """The locks that a transaction needs. With `deletions` or `locks_first`, it needs command version 13."""
+
+    reads: Sequence[KeyRange] = ()
+    writes: Sequence[Write] = ()
+    deletions: Sequence[DeletedRange] = ()  # They don't overlap.
+    locks_first: bool = False  # Use `LockFirst` even without deletions.
+
+
+def lock_commands(
+    footprint: Footprint, snapshot: Snapshot, txn: TxnId, first_start: Timestamp
+) -> list[tuple[GroupId, Prepare]]:
+    """The command for each group that owns some of the keys. All are made from one range map.
+
+    With a newer map, a key might belong to a group that has already prepared this attempt without that key. It would
+    reply as before, and the write would be lost.
+    """
+    parts = parts_by_owner(snapshot.ranges, footprint.reads, footprint.writes, attrgetter("key"))
+    if not (footprint.deletions or footprint.locks_first):
+        return [(group, Prepare(txn, first_start, read, written)) for group, read, written in parts]
+    deleted = _deletions_by_owner(footprint, snapshot)
+    parts += [(group, (), ()) for group in sorted(deleted.keys() - {part[0] for part in parts})]
+    return [
+        (group, LockFirst(txn, first_start, read, written, tuple(deleted.get(group, ()))))
+        for group, read, written in parts
+    ]
+
+
+def _deletions_by_owner(footprint: Footprint, snapshot: Snapshot) -> dict[GroupId, list[DeletedRange]]:
+    """Their changes follow those of the writes, in the order of keys."""
+    pieces = [
+        (group, keys, each.lease)
+        for each in sorted(footprint.deletions)
+        for group, keys in pieces_of(snapshot.ranges, each.keys)
+    ]
+    if len(pieces) > MAX_PIECES:
+        raise Refused(f"the request deletes more than {MAX_PIECES} ranges: divide it; nothing was done")
+    found: dict[GroupId, list[DeletedRange]] = {}
+    for place, (group, keys, lease) in enumerate(pieces):
+        found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + place * SUBS_PER_PIECE))
+    return found

@@ -146,3 +146,9 @@ def test_of_two_keys_that_are_added_at_the_same_time_none_is_lost(tmp_path, monk
     keys_module.add_key(tmp_path, "b")
     keys_module.add_key(tmp_path, "c")
     assert [*keys_module.read_cluster_keys(tmp_path / "cluster.pub")] == ["a", "b", "c"]
+
+
+def test_a_signature_that_earlier_releases_accept_stays_valid():
+    """libsodium alone refuses the neutral point as a key."""
+    neutral = (1).to_bytes(32, "little")
+    assert is_valid_signature(neutral, b"data", neutral + bytes(32))

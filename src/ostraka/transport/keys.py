@@ -1,4 +1,4 @@
-"""Ed25519 keys of the members of a PBFT cluster (RFC 8032), with the `cryptography` library.
+"""Ed25519 keys of the members of a PBFT cluster (RFC 8032).
 
 The operator makes all keys at once: a private key in PEM for each member, and `cluster.pub` for all members, with a
 line `name key` for each of them.
@@ -10,8 +10,7 @@ import os
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache
-from hashlib import blake2b
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
@@ -23,12 +22,16 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
+from nacl.bindings import crypto_sign, crypto_sign_open
+from nacl.exceptions import BadSignatureError
 
 from ostraka.errors import ConfigurationError
 from ostraka.model.effects import Claim
+from ostraka.model.requests import KEY_BYTES
 from ostraka.text import decode_text
 
 CLUSTER_KEYS_FILE: Final = "cluster.pub"
+SIGNATURE_BYTES: Final = 64
 MAX_CACHED_SIGNATURES: Final = 1 << 14
 """Maximum number of valid signatures that are remembered. Several certificates contain the same signatures."""
 
@@ -41,8 +44,13 @@ class NodeKey:
 
     def __init__(self, private: Ed25519PrivateKey) -> None:
         self.public: Final = private.public_key().public_bytes_raw()  # The public key, which has 32 bytes.
-        self.sign: Final[Callable[[bytes], bytes]] = private.sign
+        self._secret: Final = private.private_bytes_raw() + self.public
         self._valid: Final[OrderedDict[bytes, None]] = OrderedDict()  # Hashes of valid signatures, the oldest first.
+
+    def sign(self, data: bytes) -> bytes:
+        signature = crypto_sign(data, self._secret)[:SIGNATURE_BYTES]
+        self._remember(_hash_of(self.public, data, signature))  # A batch's seal comes back in the proposal.
+        return signature
 
     def verify(self, claims: tuple[Claim, ...], answer: Callable[[bool], None]) -> None:
         """Verify signatures, and call `answer` with True if all are valid.
@@ -53,30 +61,35 @@ class NodeKey:
         answer(all(map(self._is_valid, claims)))
 
     def _is_valid(self, claim: Claim) -> bool:
-        key, data, signature = claim
-        known = blake2b(b"%d %d " % (len(key), len(signature)) + key + signature + data, digest_size=16).digest()
-        if known in self._valid:
-            return True
-        if not is_valid_signature(key, data, signature):
-            return False
+        known = _hash_of(*claim)
+        if known not in self._valid and is_valid_signature(*claim):
+            self._remember(known)
+        return known in self._valid
+
+    def _remember(self, known: bytes) -> None:
         self._valid[known] = None
         if len(self._valid) > MAX_CACHED_SIGNATURES:
             self._valid.popitem(last=False)
-        return True
+
+
+def _hash_of(key: bytes, data: bytes, signature: bytes) -> bytes:
+    return sha256(b"%d %d %b%b%b" % (len(key), len(signature), key, signature, data)).digest()
 
 
 def is_valid_signature(key: bytes, data: bytes, signature: bytes) -> bool:
     """True if the signature of `data` is valid for this public key."""
-    try:
-        _public(key).verify(signature, data)
-    except (InvalidSignature, ValueError):  # ValueError: these bytes are no key.
+    if len(key) != KEY_BYTES or len(signature) != SIGNATURE_BYTES:
         return False
+    try:
+        crypto_sign_open(signature + data, key)
+    except BadSignatureError:
+        # libsodium is twice as fast as OpenSSL, but it also refuses points of a small order. Members of earlier
+        # releases accept those, and members that disagree on a signature would disagree on proposals.
+        try:
+            Ed25519PublicKey.from_public_bytes(key).verify(signature, data)
+        except InvalidSignature:
+            return False
     return True
-
-
-@lru_cache(1024)
-def _public(key: bytes) -> Ed25519PublicKey:
-    return Ed25519PublicKey.from_public_bytes(key)
 
 
 def make_keys(directory: Path, names: Sequence[str]) -> None:

@@ -9,9 +9,9 @@ from ostraka.consensus.pbft.messages import Forward, PrePrepare, Report
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.consensus.pbft.state import WINDOW, ExecutedBatches
 from ostraka.model.effects import Commit as Done
-from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Why
+from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Save, Why
 from ostraka.model.events import Propose, Read, SaveFailed
-from ostraka.model.requests import Batch, Entry, Kind, Request
+from ostraka.model.requests import Batch, Entry, Kind, Request, request_count
 
 from .lone import Lone, batch, commit, forward, new_view, pre_prepare
 
@@ -204,3 +204,19 @@ def test_a_new_primary_orders_the_waiting_batches() -> None:
     lone.save()
     lone.receive(3, forward(batch(b"a")))
     assert lone.said(PrePrepare).seals == ((3, forward(batch(b"a")).seal),)
+
+
+def test_the_next_batch_waits_for_the_callers_of_the_last_one() -> None:
+    lone = Lone(linger=4_000_000)
+    lone.propose(*range(8))
+    entry = Entry(1, 0, 1, Kind.REQUESTS, (lone.said(Forward).batch,))
+    lone.receive(1, pre_prepare(entry))
+    lone.save()
+    lone.wait(10)
+    for voter in (1, 3, 4):
+        lone.receive(voter, commit(entry, voter))
+    assert lone.all(Done) and not lone.all(Save), "the certificate needs no sync of its own"
+    lone.propose(8, 9)
+    assert not lone.sends(Forward) and lone.replica.deadline == lone.now + 5_000_000
+    lone.propose(*range(10, 16))
+    assert request_count(lone.said(Forward).batch.requests) == 8

@@ -62,6 +62,7 @@ def test_decided_entries_after_the_saved_state_are_executed_again() -> None:
     before.receive(4, commit(A, 4))
     before.save()
     assert before.all(Done)
+    before.wait(100)  # The certificate is saved with the next heartbeat.
     again = before.restart()
     again.do()
     assert [each.index for each in again.all(Done)[0].entries] == [1]

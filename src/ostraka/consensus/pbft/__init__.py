@@ -12,9 +12,10 @@ handles events in `step`. The safety properties are in invariants.
 
 from __future__ import annotations
 
+from ostraka.consensus.pbft.engine import can_wait
 from ostraka.consensus.pbft.messages import PbftMessage, PbftRecord
 from ostraka.consensus.pbft.restore import restore
 from ostraka.model.engine import Consensus
 
-PBFT = Consensus(name="pbft", message=PbftMessage, record=PbftRecord, restore=restore, signs=True)
+PBFT = Consensus(name="pbft", message=PbftMessage, record=PbftRecord, restore=restore, signs=True, can_wait=can_wait)
 """The entry points that a node uses to run PBFT."""

@@ -305,7 +305,7 @@ def on_saved(replica: Replica) -> None:
 def mark_committed(replica: Replica, slot: Slot, proof: Committed) -> None:
     """Record that a quorum has committed this entry. No other entry can ever be decided for its index. (§4.5.1)"""
     slot.committed = proof
-    replica.save(proof)
+    replica.deferred.append(proof)  # It needs no sync of its own: a quorum has saved that the entry is prepared.
     if proof.digest not in slot.entries:
         replica.reports.lacks = True
 

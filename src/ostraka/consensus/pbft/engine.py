@@ -67,7 +67,7 @@ class PbftEngine(Replica):
             return None
         due = [self.reports.due, *requests.deadlines(self)]
         if isinstance(self.role, Primary) and self.role.batches and self.role.next <= self.high and not self.role.last:
-            due.append(self.role.taken_at + self.settings.linger)
+            due.append(self.role.pace.due(self.now, self.settings.linger))
         elif isinstance(self.role, Backup) and self.votes and not self.suspects:
             due += view_change.deadlines(self)
         elif isinstance(self.role, Changing) and self.role.until is not None:
@@ -194,6 +194,14 @@ def on_read(replica: Replica, event: events.Read) -> None:
 def on_transfer(replica: Replica, event: events.TransferLeadership) -> None:
     """Reject a leadership transfer: the number of a view determines its primary."""
     replica.effects.append(Rejected((event.token,), Why.UNSUPPORTED, replica.leader))
+
+
+def can_wait(replica: Replica, event: Event) -> bool:
+    """True for a vote that comes after its certificate is complete. (`Consensus.can_wait`)"""
+    if not isinstance(event, events.Receive):
+        return False
+    vote = event.message
+    return isinstance(vote, (messages.Prepare, messages.Commit)) and agreement.is_certain(replica, vote)
 
 
 def ignore(replica: Replica, event: Event) -> None:

@@ -36,6 +36,8 @@ def execute(replica: Replica) -> None:
             replica.awaited_checkpoint = entry.index
     if entries:
         agreement.correct_clock(replica)
+        if isinstance(replica.role, Primary) and replica.role.next <= replica.executed + 1:
+            replica.role.pace.end_rounds(replica.now)
         replica.effects.append(effects.Commit(tuple(entries), tuple(named), replica.executed_batches.encode()))
         if replica.awaited_checkpoint == replica.executed:
             replica.effects.append(effects.TakeSnapshot(replica.executed, exactly=True))

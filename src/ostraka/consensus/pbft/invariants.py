@@ -12,7 +12,6 @@ The checks cover only the indexes in the window, so they must run after every tu
 from __future__ import annotations
 
 from typing import Protocol
-from weakref import WeakKeyDictionary
 
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.messages import Digest, View
@@ -31,7 +30,7 @@ class NothingGoesBack:
     """Between two restarts, the view, the stable checkpoint and the executed index never decrease. (§4.3, §4.4)"""
 
     def __init__(self) -> None:
-        self.seen: WeakKeyDictionary[Replica, tuple[View, Index, Index, Index]] = WeakKeyDictionary()
+        self.seen: dict[Replica, tuple[View, Index, Index, Index]] = {}
 
     def observe(self, replica: Replica) -> None:
         now = (replica.view, replica.low, replica.executed, replica.applied)
@@ -117,7 +116,7 @@ class Invariants:
     """All invariants of this module. They are checked whenever a replica has changed."""
 
     def __init__(self) -> None:
-        self.seen: WeakKeyDictionary[Replica, tuple[int, int, Index]] = WeakKeyDictionary()
+        self.seen: dict[Replica, tuple[int, int, Index]] = {}
         self.all: tuple[Invariant, ...] = (
             NothingGoesBack(),
             OneWord(),

@@ -7,12 +7,11 @@ Evidence: tests/consensus/pbft/test_agreement.py, tests/consensus/pbft/test_chec
 
 from __future__ import annotations
 
-from ostraka.consensus.batching import FULL_ENTRY_BYTES
 from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Primary
 from ostraka.model.ids import NodeId
-from ostraka.model.requests import Batch, Entry, Kind
+from ostraka.model.requests import Batch, Entry, Kind, request_count
 
 
 def propose_due(replica: Replica, role: Primary) -> None:
@@ -23,23 +22,10 @@ def propose_due(replica: Replica, role: Primary) -> None:
             continue
         if needs_filler(replica, role):
             agreement.propose(replica, role, Entry(role.next, replica.view, agreement.stamp(replica, role)), ())
-        elif role.batches and is_due(replica, role):
+        elif role.batches and replica.now >= role.pace.due(replica.now, replica.settings.linger):
             propose_batches(replica, role)
         else:
             return
-
-
-def is_due(replica: Replica, role: Primary) -> bool:
-    """True if the waiting batches should be proposed now.
-
-    While earlier entries are not executed yet, batches wait for up to `Settings.linger`, so that more of them share an
-    entry.
-    """
-    return (
-        role.next == replica.executed + 1
-        or role.batch_bytes >= FULL_ENTRY_BYTES
-        or replica.now >= role.taken_at + replica.settings.linger
-    )
 
 
 def propose_batches(replica: Replica, role: Primary) -> None:
@@ -49,12 +35,11 @@ def propose_batches(replica: Replica, role: Primary) -> None:
     room = replica.settings.max_entry
     while role.batches and (not batches or len(role.batches[0][0].requests) <= room):
         batch, seal = role.batches.popleft()
-        role.batch_bytes -= len(batch.requests)
         room -= len(batch.requests)
         batches.append(batch)
         seals.append((batch.origin, seal))
-    role.taken_at = replica.now
     entry = Entry(role.next, replica.view, agreement.stamp(replica, role), Kind.REQUESTS, tuple(batches))
+    role.pace.begin_round(sum([request_count(batch.requests) for batch in batches]), entry.size(), replica.now)
     agreement.propose(replica, role, entry, tuple(seals))
 
 

@@ -94,6 +94,7 @@ class Replica:
 
         # Saves.
         self.records: list[Record] = []  # Records that are saved at the end of this turn.
+        self.deferred: list[Record] = []  # Records that nothing waits for. They join the next save or heartbeat.
         self.last_save: SaveToken = 0
         self.now_saved: SaveToken = 0  # All saves up to this token are durable.
         self.state_save: SaveToken = 0  # The pending save with the view; 0 if there is none.
@@ -149,7 +150,12 @@ class Replica:
 
     def save(self, record: Record) -> None:
         """Make this record durable. Messages sent afterwards wait for it."""
+        self.save_deferred()
         self.records.append(record)
+
+    def save_deferred(self) -> None:
+        self.records += self.deferred
+        self.deferred.clear()
 
     def save_state(self) -> None:
         """Save the view, so that the replica never returns to a lower view after a crash."""

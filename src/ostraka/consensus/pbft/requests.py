@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from ostraka.consensus.batching import FULL_ENTRY_BYTES, RESEND_BYTES
+from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.pbft.certificates import seal_of
 from ostraka.consensus.pbft.messages import Forward
 from ostraka.consensus.pbft.replica import Replica
@@ -27,7 +27,7 @@ from ostraka.consensus.pbft.state import (
 )
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Why
 from ostraka.model.ids import Instant, NodeId, Token
-from ostraka.model.requests import Batch, Entry, Request, pack
+from ostraka.model.requests import Batch, Entry, Request, pack, request_count
 
 LIFE_STEP_BITS: Final = 24
 """The number of a life exceeds that of the previous one by a random number with this many bits."""
@@ -48,6 +48,7 @@ def on_propose(replica: Replica, requests: tuple[tuple[Token, Request], ...]) ->
         return
     begin_to_wait(replica)
     callers.size += size
+    callers.pace.add(len(requests), size)
     callers.incoming.extend(requests)
 
 
@@ -63,13 +64,11 @@ def begin_to_wait(replica: Replica) -> None:
 
 
 def is_due(replica: Replica) -> bool:
-    """True if a batch should be made now. While another one is open, requests wait for a short time."""
+    """True if a batch should be made now."""
     callers = replica.own_requests
-    if not callers.open:
-        return True
-    if callers.numbers + 1 - next(iter(callers.open)) >= WINDOW:
+    if callers.open and callers.numbers + 1 - next(iter(callers.open)) >= WINDOW:
         return False
-    return replica.now >= callers.sealed_at + replica.settings.linger or callers.size >= FULL_ENTRY_BYTES
+    return replica.now >= callers.pace.due(replica.now, replica.settings.linger)
 
 
 def submit(replica: Replica) -> None:
@@ -109,9 +108,10 @@ def seal(replica: Replica, callers: OwnRequests) -> None:
     taken, callers.incoming = callers.incoming[:count], callers.incoming[count:]
     reads, callers.reading = tuple(callers.reading), []
     callers.numbers += 1
-    callers.sealed_at = replica.now
+    size = sum([len(request.payload) for _, request in taken])
+    callers.pace.begin_round(count, size, replica.now)
     batch = Batch(replica.id, replica.life, callers.numbers, pack(tuple([request for _, request in taken])))
-    callers.size += len(batch.requests) - sum([len(request.payload) for _, request in taken])
+    callers.size += len(batch.requests) - size
     forward = Forward(batch, replica.sign(seal_of(batch)))
     tokens = tuple([token for token, _ in taken])
     expires = replica.now + REPLY_TIMEOUTS * replica.settings.election_timeout
@@ -152,7 +152,8 @@ def refuse(replica: Replica, why: Why) -> None:
     """Reject all requests and reads that are in no batch yet."""
     callers = replica.own_requests
     tokens = (*[token for token, _ in callers.incoming], *callers.reading)
-    callers.size -= sum([len(request.payload) for _, request in callers.incoming])
+    callers.size -= callers.pace.size
+    callers.pace.count = callers.pace.size = 0
     callers.incoming, callers.reading = [], []
     if tokens:
         replica.effects.append(Rejected(tokens, why, replica.leader))
@@ -188,6 +189,8 @@ def executed(replica: Replica, entry: Entry) -> list[Named]:
         if each is None:
             continue
         replica.own_requests.size -= len(each.forward.batch.requests)
+        if not replica.own_requests.open:
+            replica.own_requests.pace.end_rounds(replica.now)
         if each.forward.batch != batch:
             # This member's key has signed two batches with the same number. Either a second process uses the key, or
             # the disk was reset to an old copy.
@@ -207,7 +210,7 @@ def deadlines(replica: Replica) -> list[Instant]:
     if callers.incoming or callers.reading:
         due.append(callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout)
         if callers.numbers + 1 - next(iter(callers.open), callers.numbers) < WINDOW:
-            due.append(callers.sealed_at + replica.settings.linger)
+            due.append(callers.pace.due(replica.now, replica.settings.linger))
     for each in callers.open.values():
         due.append(each.again_at)
         if each.tokens or each.reads:
@@ -264,12 +267,12 @@ def add_batch(replica: Replica, role: Primary, forward: Forward) -> None:
     """Add a batch, unless it is known or too many batches wait. A node repeats batches that were not added."""
     batch = forward.batch
     key = (batch.origin, batch.life, batch.number)
-    if role.batch_bytes > replica.settings.max_uncommitted or has_too_many(role.taken, batch.origin):
+    if role.pace.size > replica.settings.max_uncommitted or has_too_many(role.taken, batch.origin):
         return
     if key not in role.taken and replica.executed_batches.is_due(batch):
         role.taken.add(key)
         role.batches.append((batch, forward.seal))
-        role.batch_bytes += len(batch.requests)
+        role.pace.add(request_count(batch.requests), len(batch.requests))
 
 
 def take_over_requests(replica: Replica) -> None:

@@ -42,6 +42,7 @@ def send_report(replica: Replica) -> None:
         if replica.peers:
             replica.send_now(replica.peers, ours(replica))
         replica.reports.lacks = True
+        replica.save_deferred()
         if replica.leading() != replica.reports.leading:
             replica.become(replica.role)
         if replica.own_change is not None:

@@ -11,6 +11,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import ClassVar
 
+from ostraka.consensus.pbft.pacing import Pace
 from ostraka.model.ids import ClusterTime, Duration, Index, Instant, NodeId
 from ostraka.model.requests import Batch
 
@@ -35,9 +36,8 @@ class Primary:
     clock: ClusterTime  # Cluster time at `since`.
     # Batches to be proposed, each with its origin's signature.
     batches: deque[tuple[Batch, bytes]] = field(default_factory=deque)
-    batch_bytes: int = 0
+    pace: Pace = field(default_factory=Pace)
     taken: set[BatchId] = field(default_factory=set)  # Batches that are waiting or proposed, but not executed.
-    taken_at: Instant = 0  # Time of the last proposal.
     last: bool = False  # True after the proposal of a new configuration: later entries of this view would be void.
 
 

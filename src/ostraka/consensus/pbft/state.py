@@ -18,6 +18,7 @@ from ostraka.consensus.pbft.messages import (
     Report,
     View,
 )
+from ostraka.consensus.pbft.pacing import Pace
 from ostraka.consensus.pbft.roles import BatchId
 from ostraka.model.events import Message
 from ostraka.model.ids import Index, Instant, NodeId, SaveToken, Token
@@ -99,7 +100,7 @@ class OwnRequests:
     size: int = 0  # Bytes of new requests and open batches.
     open: dict[int, OpenBatch] = field(default_factory=dict)  # Open batches, by number.
     numbers: int = 0  # The number of the last batch.
-    sealed_at: Instant = 0  # Time at which the last batch was made.
+    pace: Pace = field(default_factory=Pace)
 
 
 @dataclass(slots=True)

@@ -29,6 +29,7 @@ from ostraka.dashboard.files import make_page
 from ostraka.harness.cluster import Cluster, free_ports
 from ostraka.recipes import Queue, Registry
 from ostraka.recipes.saga_records import Progress
+from ostraka.server.monitoring.records import Records, Report
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
 from tests.process.conftest import COMMAND, FAST
@@ -122,7 +123,7 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
     group, sent = SimpleNamespace(leader=0, byzantine=False), []
     member: Any = SimpleNamespace(id=2, on_stop=[], access=SimpleNamespace(enabled=False), group=group)
     member.is_stopping = False
-    monkeypatch.setattr(application, "node_statuses", lambda member: [])
+    monkeypatch.setattr(application, "node_statuses", lambda member, for_root: [])
 
     async def ask() -> None:
         async def send(message: dict[str, Any]) -> None:
@@ -139,7 +140,7 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
 @pytest.mark.parametrize(
     ("view", "texts"),
     [
-        ("", ["n1 leads", "leader", "Mean disk sync", "was added"]),
+        ("", ["n1 leads", "leader", "Mean disk sync", "was added", " free", "CPU", "no regular backup", "orders"]),
         (f"keys/{quote('/app/', safe='')}", ["limits", "users/", "2 keys"]),
         (f"keys/{quote('/two' + chr(10) + 'lines/', safe='')}", ["inside"]),
         (f"key/{quote('/app/limits', safe='')}", ['"rate": 2', "History", "12345678901234567890"]),
@@ -185,10 +186,23 @@ def test_a_hot_range_is_named(base: str, browser: Browser) -> None:
     browser.open(f"{base}#/keyspaces", ["last key"])
     for reads, is_hot in (([10, 900], True), ([700, 900], False), ([0, 9], False)):
         loads = [Load("orders", key, each, 0, 2) for key, each in zip((b"", b"m"), reads, strict=True)]
-        data = msgspec.json.encode(loads).decode()
+        records = Records(str)
+        records.of[1].add(Report(loads=loads))
+        data = msgspec.json.encode(records.loads()).decode()
         browser.evaluate(f"monitoring.set('monitoring/loads', {{ dueAt: Infinity, data: {data} }})")
-        text = browser.evaluate("keyspaces().then((parts) => [parts[1].textContent, JSON.stringify(hotRanges())])")
-        assert ("99 % hot" in text[0]) == ("the range from “m”" in text[1]) == is_hot
+        assert ("99 % hot" in browser.evaluate("keyspaces().then((parts) => parts[1].textContent)")) == is_hot
+
+
+def test_long_names_stay_distinguishable(base: str, browser: Browser) -> None:
+    browser.open(base, ["n1 leads"])
+    for names, short in (
+        ("db-1.example.org db-2.example.org db-2.example.org.2", "db-1 db-2 db-2.2"),
+        ("store.east.example.org store.west.example.org n1", "east west n1"),
+        ("10.0.1.7:2380 10.0.2.7:2380", "1 2"),
+        ("production-0 production-1 production-data-0", "0 1 data-0"),
+        ("aaaaaaaa1aaaaaaaa aaaaaaaa2aaaaaaaa", "#1 #2"),
+    ):
+        assert browser.evaluate(f"[...shortNames({names.split()}, MAX_LABEL).values()]") == short.split()
 
 
 @pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not installed")
@@ -325,7 +339,7 @@ def test_users_who_may_only_read_see_everything_and_change_nothing(own_base: str
         users.call("maintenance/alarm", root, action="ACTIVATE", **alarm)
         with urllib.request.urlopen(f"{own_base}events", timeout=30) as answer:  # This needs no login.
             events = (json.loads(line.removeprefix(b"data: ")) for line in answer if line.strip())
-            event = next(each for each in events if each["findings"] is None)
+            event = next(each for each in events if each["has_users"])
         [member] = event["members"]
         assert member["health"]["leads"] and member["health"]["revision"] >= 6 and member["health"]["applied"] > 6
         with pytest.raises(urllib.error.HTTPError, match="401"):

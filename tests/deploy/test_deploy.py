@@ -275,5 +275,19 @@ def test_the_systemd_unit_is_valid(tmp_path: Path) -> None:
 
 def test_data_nodes_get_zones_in_a_release_of_an_older_chart() -> None:
     """With `--reuse-values`, Helm takes the defaults of the old chart. So a newer setting is absent, as with `null`."""
-    assert rendered("--set", "dataNodes=6,zoneField=null,joinSecret=null") == rendered("--set", "dataNodes=6")
+    assert rendered("--set", "dataNodes=6,zoneField=null,joinSecret=null,rolling=null,zoneKey=null") == rendered(
+        "--set", "dataNodes=6"
+    )
     assert "OSTRAKA_ZONE" not in str(rendered("--set", "dataNodes=6,zoneField="))
+
+
+@pytest.mark.parametrize(
+    ("settings", "held"),
+    [("dataNodes=6", [0, 6]), ("dataNodes=6,rolling=dataNodes", [3, 0]), ("dataNodes=0,rolling=dataNodes", [0])],
+)
+def test_an_update_restarts_one_ready_pod_at_a_time_and_pods_spread(settings: str, held: list[int]) -> None:
+    sets = [each["spec"] for each in rendered("--set", settings) if each["kind"] == "StatefulSet"]
+    assert [each["updateStrategy"]["rollingUpdate"] for each in sets] == [{"partition": count} for count in held]
+    for pod in [each["template"]["spec"] for each in sets]:
+        assert pod["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz"
+        assert "topology.kubernetes.io/zone" in [each["topologyKey"] for each in pod["topologySpreadConstraints"]]

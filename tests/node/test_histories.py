@@ -147,7 +147,7 @@ def test_a_group_whose_forked_nodes_were_removed_is_reported_as_lost():
     for each in (4, 5):
         site.do(c.SetNodeState(each, c.NodeState.REMOVED))
     [found] = problems(site.leader(DEFAULT_GROUP).keyspaces.placer.overview())
-    assert found.outage and "no quorum in group 2" in found.what
+    assert found.outage and "no quorum in the keyspace orders" in found.what
 
 
 def test_data_nodes_follow_members_that_have_lost_only_keys():

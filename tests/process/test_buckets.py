@@ -17,7 +17,6 @@ import pytest
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, BucketSession, Client
-from ostraka.client.diagnosis import bucket_findings
 from ostraka.errors import NoSpace, Refused
 from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.harness.proxies import Proxied
@@ -166,22 +165,14 @@ def test_a_session_reads_its_own_writes_on_every_member(cluster: Cluster) -> Non
     assert asyncio.run(count()) == [0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6]
 
 
-def test_the_doctor_reads_the_metrics_of_buckets(cluster: Cluster) -> None:
+def test_buckets_have_metrics(cluster: Cluster) -> None:
     assert run(cluster, "create notes --type register") == 0
     with Client([cluster.endpoints[0]]) as client:
         for number in range(3):  # Each object has read nothing, so it adds a sibling.
             client.bucket("notes").change(b"key", etcd.BucketOperation(assign=b"%d" % number), b"")
         client.bucket("notes").register("key").siblings()
     page = cluster.nodes[0].fetch("/metrics")[1]
-    assert not list(bucket_findings("n1", page))
-    for name, value, finding in (
-        ("hints", "7", "it keeps 7 writes to buckets for members that it can't reach"),
-        ("siblings", "11", "a register in a bucket has had 11 siblings"),
-        ("repair_lag_seconds", "601", "its buckets were last compared with those of all others 601 s ago"),
-    ):
-        changed = re.sub(rf"^ostraka_bucket_{name} .+$", f"ostraka_bucket_{name} {value}", page, flags=re.MULTILINE)
-        assert [finding in str(each) for each in bucket_findings("n1", changed)] == [True], name
-    assert "\nostraka_bucket_tombstones " in page
+    assert "\nostraka_bucket_tombstones " in page and "\nostraka_bucket_siblings 3" in page
 
 
 def test_json_and_a_token_of_another_cluster(cluster: Cluster) -> None:

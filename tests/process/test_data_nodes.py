@@ -52,6 +52,10 @@ def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
 
         first = second_process()
         until(is_forwarded, "the second process gets a client")
+        os.kill(first, signal.SIGSTOP)
+        until(lambda: has_ended(first), "the hung process is killed", cluster)
+        first = second_process()
+        until(lambda: "[+]processes ok" in node.fetch("/readyz?verbose")[1], "the whole server is ready", cluster)
         other = subprocess.run(
             [*SERVE, *cluster.node_flags(node), *flags, f"--data-dir={tmp_path / 'other'}"],
             capture_output=True,

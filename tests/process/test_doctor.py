@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from ostraka import __version__
-from ostraka.api import etcd
-from ostraka.api.monitoring import Health, NodeStatus
+from ostraka.api.findings import find
 from ostraka.cli.__main__ import main
-from ostraka.cli.commands.admin import doctor
 from ostraka.client import diagnosis
+from ostraka.errors import NotSupported
 from ostraka.harness.cluster import HOST, SERVE, Cluster, free_ports
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import until
@@ -38,34 +39,20 @@ def answering(reply: bytes) -> str:
     return f"{HOST}:{listener.getsockname()[1]}"
 
 
-def test_a_healthy_cluster_has_no_problems(
-    three: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(diagnosis, "MAX_FSYNC_DURATION", 100.0)  # The disk of this machine may be slow.
-    monkeypatch.setattr(diagnosis, "MAX_LOOP_DELAY", 100.0)
-    monkeypatch.setattr(doctor, "speed_findings", lambda nodes: [])
+@pytest.mark.parametrize("has_reports", [True, False], ids=["ostraka", "as etcd"])
+def test_a_healthy_cluster_has_no_problems(three, capsys, monkeypatch, has_reports):
+    of_machine = "slow_disk", "overload", "space"
+    monkeypatch.setattr(diagnosis, "find", lambda nodes: [each for each in find(nodes) if each.kind not in of_machine])
+    if not has_reports:
+        monkeypatch.setattr(diagnosis, "list_nodes", Mock(side_effect=NotSupported("unknown service")))
     code, shown = said(capsys, *three.endpoints)
     assert (code, shown.splitlines()[-1]) == (0, "nothing is wrong"), shown
     assert shown.count("follows") == len(three.nodes) - 1 and shown.count("leads") == 1
-
-
-def test_present_problems_are_reported_whatever_the_past_was(
-    three: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After days of fast syncs, the histograms of a member hide a disk that has become slow."""
-    nodes = [NodeStatus("1", "ada", health=Health(has_slow_disk=True, is_overloaded=True))]
-    monkeypatch.setattr(doctor, "list_nodes", lambda client: nodes)
-    code, shown = said(capsys, three.endpoints[0])
-    assert code == 1 and "ada: slow disk" in shown and "ada: overload" in shown
-
-
-def test_a_slow_disk_and_a_wrong_clock_are_reported(
-    three: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(diagnosis, "MAX_FSYNC_DURATION", 0.0)
-    monkeypatch.setattr(diagnosis, "MAX_CLOCK_SKEW", -1.0)
-    code, shown = said(capsys, three.endpoints[0])
-    assert code == 1 and "slow disk: one sync in a hundred takes over" in shown and "NTP" in shown
+    closed = f"{HOST}:{free_ports(1)[0]}"
+    assert main(["doctor", "-o", "json", "--endpoints", f"{closed},{three.endpoints[0]}"]) == 1
+    document = json.loads(capsys.readouterr().out)
+    assert [(each["kind"], each["where"]) for each in document["findings"]] == [("endpoint", [closed])]
+    assert not document["healthy"] and [each["endpoint"] for each in document["endpoints"]] == [three.endpoints[0]]
 
 
 @pytest.mark.parametrize(
@@ -103,24 +90,13 @@ def test_a_missing_quorum_is_reported(start: Start, capsys: pytest.CaptureFixtur
     until(are_named, "each member has said its name", cluster)
     for node in cluster.nodes[1:]:
         node.kill()
-    until(lambda: "knows no leader" in said(capsys, first)[1], "it is known that nobody leads", cluster)
-    code, shown = said(capsys, first)
-    assert code == 1 and f"{count - 1} of {count} voting members don't answer: n" in shown
-    assert "n2 (" in shown and "n3 (" in shown and f"{count // 2 + 1} are needed, so there is no quorum" in shown
+    texts = f"only 1 of {count} voting members answer", "are needed, so there is no quorum", "\nn2, n3"
 
+    def is_reported() -> bool:
+        code, shown = said(capsys, first)
+        return code == 1 and all(text in shown for text in texts)
 
-@pytest.mark.parametrize(("may_lie", "needed"), [(0, 4), (2, 5)])
-def test_the_quorum_is_larger_with_pbft(monkeypatch: pytest.MonkeyPatch, may_lie: int, needed: int) -> None:
-    there = {f"http://a:{port}" for port in range(1, needed)}
-    monkeypatch.setattr(diagnosis, "answers", lambda url, timeout: url in there)
-    monkeypatch.setattr(diagnosis, "fetch", lambda *_: f"ostraka_members_that_may_lie {may_lie}.0\n")
-    everyone = [etcd.Member(ID=port, name=f"n{port}", clientURLs=[f"http://a:{port}"]) for port in range(1, 8)]
-    one = diagnosis.Examined("a:1", etcd.StatusResponse(), etcd.MemberListResponse(members=everyone))
-    [missing] = diagnosis.cluster_findings([one], 1.0)
-    assert f"{needed} are needed, so there is no quorum" in missing.what
-    there.add("http://a:7")
-    [missing] = diagnosis.cluster_findings([one], 1.0)
-    assert "no quorum" not in missing.what
+    until(is_reported, "it is known that nobody leads", cluster)
 
 
 def test_an_endpoint_with_the_wrong_scheme_is_reported(three: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
@@ -138,8 +114,8 @@ def test_members_of_different_versions_are_reported(
     newer.launch(["env", f"PYTHONPATH={tmp_path}", *SERVE, *cluster.node_flags(newer), *FAST])
     cluster.await_ready()
     code, shown = said(capsys, *cluster.endpoints)
-    assert code == 1 and f"its members run ostraka {__version__} and ostraka 99.9" in shown, shown
-    assert "upgrade the older members" in shown
+    assert code == 1 and f"the nodes run ostraka {__version__} and ostraka 99.9" in shown, shown
+    assert "upgrade the older nodes" in shown
 
 
 def test_a_clone_of_the_only_member_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -31,7 +31,7 @@ def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):
         expect("events", "n2 has started", "n3 has started", "leads the cluster in term")
         second.kill()
         cluster.partition([third])
-        expect("doctor", "network partition: n1 | n3;", "don't answer: n2")
+        expect("doctor", "network partition: n1 | n3;", "n2: down")
         expect("events", "n2 has started", "no reports from n2, n3")
         until(lambda: "no reports from n1, n2" in events(third), "n3 notices the partition", cluster)
         for one, other, silent in [(first, third, "n2, n3"), (third, first, "n1, n2")] * 3:

@@ -53,6 +53,6 @@ def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
         while "ostraka_replicas_missing 0.0" in member.fetch("/metrics")[1]:
             assert time.monotonic() < deadline
             time.sleep(0.3)
-        assert "there is no quorum in group" in run("doctor", code=1)
+        assert "there is no quorum in the keyspace orders" in run("doctor", code=1)
         run("keyspace", "delete", "orders", "--yes", "--force")
         assert run("node", "remove", "d2") == "node d2 is removed\n"

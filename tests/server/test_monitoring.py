@@ -15,6 +15,7 @@ from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.ranges import Ranges, range_changes
 from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.sampling import Sampler, Threshold
+from ostraka.server.monitoring.vitals import Vitals
 from ostraka.sharding.commands import OwnedRange
 from ostraka.transport import wire
 from tests.timeouts import WHILE_STARTING
@@ -116,7 +117,7 @@ async def test_a_member_logs_each_change_once_and_measures_its_work(tmp_path, ca
 
 async def check_measurements(server, config):
     server.node.monitor._ranges.take_loads = lambda seconds: []  # It would reset the counts.
-    ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness)
+    ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness, Vitals())
     async with AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING, keyspace="k") as client:
         await client.get("a")
         ranges.take_loads(1), sampler.take(0, 1)
@@ -125,6 +126,7 @@ async def check_measurements(server, config):
     assert [(each.key, each.reads, each.writes) for each in ranges.take_loads(1)] == [(b"m", 3, 0), (b"", 1, 1)]
     busy, idle = sampler.take(1, 1), sampler.take(2, 1)
     assert (busy.requests, idle.requests, idle.latency) == (5, 0, None) and busy.latency > 0 and busy.sync > 0
+    assert busy.p99 >= busy.latency and idle.p99 is None and busy.free > 0
 
 
 @in_loop

@@ -31,6 +31,9 @@ class NodesWorld(ShardedWorld):
     def listed(self):
         return self.decided(NODES + "List", etcd.NodeListRequest())
 
+    def findings(self):
+        return [each for each in self.listed().findings if each.kind != "down"]
+
     def drain(self, node, **fields):
         return self.end(NODES + "Drain", etcd.NodeDrainRequest(node=node, **fields))
 
@@ -45,7 +48,7 @@ def test_a_node_is_removed_only_after_its_replicas_have_left():
     listed = world.listed()
     [group] = listed.groups
     assert (group.joining, group.leaving, group.missing, group.reason) == ([ME], [103], 0, "n103 drains")
-    assert listed.nodes[-1].state == "draining" and not listed.findings and not world.remove("n103").removed
+    assert listed.nodes[-1].state == "draining" and not world.findings() and not world.remove("n103").removed
     world.execute(c.EndPlacement(GROUP, 2))
     assert world.remove("n103").removed and world.remove(f"{103:x}").removed, "a retry has the same result"
     assert len(world.listed().nodes) == 4
@@ -54,11 +57,11 @@ def test_a_node_is_removed_only_after_its_replicas_have_left():
 def test_a_node_that_is_down_is_removed_at_once_unless_a_group_needs_it():
     world = NodesWorld()
     world.silent |= {102, 103}
-    [finding] = world.listed().findings
+    [finding] = world.findings()
     assert finding.outage and "check the process and the network of n102, n103" in finding.advice
     assert "has no quorum" in world.remove("n103")[1]
     world.silent.remove(102)
-    assert [each.what for each in world.listed().findings] == ["replicas are missing in group 2"]
+    assert [each.what for each in world.findings()] == ["replicas are missing in the keyspace placed"]
     assert world.remove("n103").removed
 
 
@@ -69,7 +72,7 @@ def test_a_node_drains_only_if_enough_machines_are_left():
     world.drain(f"{OTHER:x}", cancel=True)
     assert world.drain("n101").id == 101
     world.silent.add(OTHER)
-    assert "no other node can take group 2 (b2 does not answer)" in world.listed().findings[0].what
+    assert "no other node can take group 2 of placed (b2 does not answer)" in world.findings()[0].what
     assert [each.name for each in world.listed().nodes if each.obstacle] == ["n101"]
 
 

@@ -23,7 +23,7 @@ from tests.server.scripted import ScriptedHost
 @pytest.fixture
 def world(monkeypatch):
     """A member with the keyspace `orders`, and backups each hour. `results` has those of the next processes."""
-    found = SimpleNamespace(results=[], started=[], timers=[])
+    found = SimpleNamespace(results=[], started=[], timers=[], problems={})
 
     def process(module, arguments, on_data, on_end):
         found.started.append(arguments)
@@ -43,6 +43,7 @@ def world(monkeypatch):
         stopped=False,
         identity=SimpleNamespace(disk=1),
         timeline=Timeline(),
+        report=found.problems.__setitem__,
         flush=lambda done: done(),
         attempt=lambda act: act(),
         metrics=SimpleNamespace(backups_failed=0, backups_saved=0),
@@ -70,7 +71,7 @@ def world(monkeypatch):
 def test_a_failed_backup_of_a_keyspace_is_repeated_soon(world):
     world.results = [BackupReport(3600, "a.db"), "no majority"]
     world.backups.start()
-    assert world.timers == [360]
+    assert world.timers == [360] and world.problems["backup_failed"]
     world.results = [BackupReport(3240), BackupReport(3600, "a@orders.db")]
     world.backups.start()
     assert not world.results, "the keyspace has a backup, though that of the default one was not due"

@@ -9,6 +9,8 @@ replicaCount: 3
 
 # Number of data nodes, for sharded keyspaces and buckets. To lower it, see docs/deploying.md.
 dataNodes: 0
+# With data nodes: the pods that an upgrade restarts, "members" or "dataNodes". Upgrade once with each value.
+rolling: members
 # With users: a secret whose key `user` has NAME:PASSWORD of a user with the role root. New data nodes need it.
 joinSecret: ""
 # With data nodes: the field of a pod that names its zone.
@@ -35,8 +37,9 @@ resources:
     cpu: 500m
     memory: 512Mi
 
-# Members run on different nodes if there are enough.
+# Pods spread over the machines and the zones that these labels name.
 topologyKey: kubernetes.io/hostname
+zoneKey: topology.kubernetes.io/zone
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}

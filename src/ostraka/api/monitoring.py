@@ -51,6 +51,10 @@ class Sample(msgspec.Struct, frozen=True, gc=False):
     size: int  # Bytes of the data.
     applied: int  # The last applied entry of the default group; 0 on data nodes.
     lag: int  # Entries of all groups that the node knows as committed, and has not applied yet.
+    p99: float | None = None  # Of the latency: the upper bound of its bucket.
+    cpu: float | None = None  # Cores in use.
+    memory: int | None = None  # Resident bytes.
+    free: int | None = None  # Bytes by which the data can grow.
 
 
 class Load(msgspec.Struct, frozen=True, gc=False):
@@ -61,6 +65,17 @@ class Load(msgspec.Struct, frozen=True, gc=False):
     reads: Rate
     writes: Rate
     ranges: int  # The number of ranges in the keyspace.
+    is_hot: bool = False  # Only in the sums of all nodes.
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """A problem, and the next step."""
+
+    kind: str  # One of `findings.KINDS`.
+    what: str
+    advice: str
+    outage: bool = False  # False: a warning.
+    where: tuple[str, ...] = ()  # The names of nodes, or an endpoint. Empty: the cluster.
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -80,10 +95,14 @@ class Health(msgspec.Struct, frozen=True):
     has_slow_disk: bool = False
     is_overloaded: bool = False
     is_suspended: bool = False  # True if it refuses calls, since it has met another history.
-    problems: tuple[tuple[str, str, bool], ...] = ()  # Each with its advice, and True if it is an outage.
     max_request_bytes: int = 0  # 0: its release does not report this field, and the next ones.
     max_txn_ops: int = 0
     fenced_by: tuple[str, ...] = ()  # The member ids of the alarms CORRUPT under which it acknowledges no write.
+    version: str = ""  # The name and the release of its software.
+    tolerated_faults: int = 0  # PBFT's f.
+    had_leader: bool = False  # True if it knew a leader, or has started, within `findings.SETTLING_TIME`.
+    has_new_links: bool = False  # True if `links` has changed within that time.
+    last_backup: Time = 0  # 0: it knows no regular backup.
 
 
 class NodeStatus(msgspec.Struct):
@@ -97,3 +116,4 @@ class NodeStatus(msgspec.Struct):
     votes: bool = True
     health: Health | None = None  # None: unknown.
     process: int = 1  # Its number among the processes behind `url`.
+    findings: tuple[Finding, ...] = ()  # Of the answering node: the problems that the nodes' health does not show.

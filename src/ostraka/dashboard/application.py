@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from starlette.applications import Starlette
@@ -22,13 +22,12 @@ from starlette.responses import PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp
 
-from ostraka.api import etcd
-from ostraka.api.monitoring import Health, NodeStatus
+from ostraka.api.findings import find
+from ostraka.api.monitoring import Finding, Health, NodeStatus
 from ostraka.api.services import KEYSPACE
 from ostraka.client.connections.tls import Tls
-from ostraka.client.diagnosis import CLUSTER, MAX_ASKED, Access, Finding, ask_for_health, diagnose
+from ostraka.client.diagnosis import MAX_ASKED, Access
 from ostraka.dashboard.files import headers, make_page
-from ostraka.dashboard.problems import Problems
 from ostraka.dashboard.tree import LevelRequest, Refused, Tree
 from ostraka.server.connections.gateway import HTTP_OF
 from ostraka.server.monitoring.status import node_statuses
@@ -38,7 +37,6 @@ from ostraka.transport.http2.errors import Status as GrpcStatus
 from ostraka.transport.http2.server import Router
 
 INTERVAL: Final = 2.0  # Seconds between two events.
-DIAGNOSIS_INTERVAL: Final = 30.0  # Seconds between two searches of `diagnose`, which reads the metrics of all members.
 TIMEOUT: Final = 2.0  # Seconds in which a node must answer.
 MAX_REQUEST_BYTES: Final = 64 << 10  # Maximum size of a request for a folder of keys.
 MAX_PAGES: Final = 64  # Maximum number of open pages. Each holds one of the member's HTTP/1.1 connections.
@@ -51,9 +49,8 @@ class Overview(msgspec.Struct):
     leader: str  # The leader that this node knows.
     members: list[NodeStatus]  # Also the data nodes.
     unanswered: list[str]  # The nodes that this one does not hear, and has asked in vain.
-    problems: list[dict[str, Any]]
     has_users: bool  # True if users are enabled.
-    findings: list[dict[str, Any]] | None  # Further problems. None: they are only for users who have logged in.
+    findings: list[Finding]  # With users, they lack the details, since events need no login.
 
 
 class Dashboard:
@@ -63,14 +60,12 @@ class Dashboard:
         """`tls` makes the settings for connections to the members' ports for clients, where they use TLS."""
         self._member: Final = member
         self._router: Final = router
-        self._access: Final = Access(lambda endpoint: (etcd.StatusResponse(), None), tls, TIMEOUT)
+        self._access: Final = Access(tls, TIMEOUT)
         self._threads: Final = ThreadPoolExecutor(MAX_ASKED, "ostraka-dashboard")
         self._pages: Final[set[asyncio.Queue[bytes]]] = set()
         self._collecting: asyncio.Task[None] | None = None
         self._asking: Final[set[str]] = set()
         self._answers: Final[dict[str, Health | None]] = {}  # Of the nodes that this one does not hear.
-        self._findings: Sequence[Finding] = ()
-        self._diagnose_at = 0.0
         self._last = b""
         self.app: Final = Starlette(
             routes=[
@@ -98,11 +93,15 @@ class Dashboard:
         return StreamingResponse(events, media_type="text/event-stream", headers=unbuffered)
 
     async def _show_findings(self, request: Request) -> Response:
-        """The problems for a user who has logged in."""
-        access = self._member.access
-        if access.enabled and isinstance(access.identify_token(request.headers.get("authorization", "")), tuple):
-            return PlainTextResponse("the token is invalid: log in\n", status_code=401)
-        return Response(msgspec.json.encode(self._listed_findings()), media_type="application/json", headers=headers())
+        """The findings for a user who has logged in."""
+        access, for_root = self._member.access, True
+        if access.enabled:
+            caller = access.identify_token(request.headers.get("authorization", ""))
+            if isinstance(caller, tuple):
+                return PlainTextResponse("the token is invalid: log in\n", status_code=401)
+            for_root = access.state.root_error(caller) is None
+        found = find(self._nodes(for_root))
+        return Response(msgspec.json.encode(found), media_type="application/json", headers=headers())
 
     async def _level(self, request: Request) -> Response:
         """The keys and folders below a prefix: see `tree`. Errors are like those of the JSON gateway."""
@@ -153,55 +152,41 @@ class Dashboard:
 
     async def _collect(self) -> None:
         """Send events until no page is open. No event waits for another node."""
-        loop, member = asyncio.get_running_loop(), self._member
-        problems = Problems(member.group.byzantine)
-        self._answers.clear()
-        if loop.time() >= self._diagnose_at:
-            self._findings = ()
+        member = self._member
         try:
             while self._pages and not member.is_stopping:
-                nodes, has_users = self._nodes(), member.access.enabled
+                has_users = member.access.enabled
+                nodes, ids = self._nodes(for_root=not has_users), (f"{member.id:x}", f"{member.group.leader:x}")
+                self._ask_unheard(nodes)
                 unanswered = [node for node, health in self._answers.items() if health is None]
-                found = [each._asdict() for each in problems.find(nodes, unanswered, loop.time())]
-                findings = None if has_users else self._listed_findings()
-                ids = f"{member.id:x}", f"{member.group.leader:x}"
-                self._last = msgspec.json.encode(Overview(*ids, nodes, unanswered, found, has_users, findings))
+                self._last = msgspec.json.encode(Overview(*ids, nodes, unanswered, has_users, find(nodes)))
                 self._publish(self._last)
                 await asyncio.sleep(INTERVAL)
-                if self._pages and loop.time() >= self._diagnose_at:
-                    self._diagnose_at = loop.time() + DIAGNOSIS_INTERVAL
-                    urls = [each.url for each in nodes if each.is_member and each.url and each.health]
-                    loop.run_in_executor(self._threads, self._diagnose, urls)
         finally:
             self._collecting, self._last = None, b""
+            self._answers.clear()
             self._publish(b"")
 
-    def _nodes(self) -> list[NodeStatus]:
-        """All nodes. Those that this one does not hear have their last answer, and are asked again."""
-        nodes, loop = node_statuses(self._member), asyncio.get_running_loop()
+    def _nodes(self, for_root: bool) -> list[NodeStatus]:
+        """All nodes. Those that this one does not hear have their last answer."""
+        nodes = node_statuses(self._member, for_root)
         for node in nodes:
             if node.health is not None:
                 self._answers.pop(node.id, None)
-                continue
-            node.health = self._answers.get(node.id)
-            if node.name and node.id not in self._asking:
-                self._asking.add(node.id)
-                asked = loop.run_in_executor(self._threads, ask_for_health, self._access, node)
-                asked.add_done_callback(partial(self._answered, node.id))
+            node.health = node.health or self._answers.get(node.id)
         return nodes
+
+    def _ask_unheard(self, nodes: Sequence[NodeStatus]) -> None:
+        for node in nodes:
+            if node.name and (node.health is None or node.id in self._answers) and node.id not in self._asking:
+                self._asking.add(node.id)
+                asked = asyncio.get_running_loop().run_in_executor(self._threads, self._access.health, node)
+                asked.add_done_callback(partial(self._answered, node.id))
 
     def _answered(self, node: str, answer: asyncio.Future[Health | None]) -> None:
         self._asking.discard(node)
-        self._answers[node] = None if answer.cancelled() or answer.exception() else answer.result()
-
-    def _diagnose(self, urls: Sequence[str]) -> None:
-        """Search the members' metrics for further problems, in another thread. Their status may need a login."""
-        examined, findings = diagnose(urls, self._access)
-        places = {CLUSTER, *(each.endpoint for each in examined)}  # `Problems` reports those that don't answer.
-        self._findings = [each for each in findings if each.where in places and not each.is_monitored]
-
-    def _listed_findings(self) -> list[dict[str, Any]]:
-        return [each._asdict() for each in self._findings]
+        if self._pages:
+            self._answers[node] = None if answer.cancelled() or answer.exception() else answer.result()
 
 
 def make_dashboard(member: Member, config: ServerConfig, router: Router) -> ASGIApp:

@@ -6,7 +6,8 @@ The program still starts with them, because etcd's clients still accept them.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
 
@@ -46,6 +47,27 @@ def find_usage_flaws(certificates: Sequence[Certificate], as_server: bool) -> It
                 f'has the extended key usage "any" for {each.fields.subject.rfc4514_string()}, {_REFUSED}: issue one '
                 f"with {'serverAuth' if as_server else 'clientAuth'}"
             )
+
+
+def find_validity(chains: Mapping[str, Sequence[Certificate]], ca_flag: str) -> dict[str, tuple[float, float]]:
+    """For the flag of each file, the end and the beginning of the first needed certificate that expires.
+
+    A renewed CA counts with its last certificate. A file of CAs may have unused ones, so only the issuers of the
+    program's own certificates count there, or else the CA that expires last.
+    """
+
+    def period(each: Certificate) -> tuple[float, float]:
+        return each.fields.not_valid_after_utc.timestamp(), each.fields.not_valid_before_utc.timestamp()
+
+    issuers = {each.fields.issuer for flag in chains if flag != ca_flag for each in chains[flag]}
+    last = {each.fields.subject: period(each) for each in sorted(itertools.chain(*chains.values()), key=period)}
+    return {
+        flag: min(
+            [max(map(period, found)) if flag == ca_flag else period(found[0])]
+            + [last[each.fields.subject] for each in found if each.fields.subject in issuers]
+        )
+        for flag, found in chains.items()
+    }
 
 
 def names_of(certificate: Certificate) -> dict[str, Any]:

@@ -198,6 +198,8 @@ class Credentials:
     def __init__(self, config: TlsConfig) -> None:
         """Raises ConfigurationError if a file can't be used."""
         self.config: Final = config
+        self._loaded: Final[dict[str, Any]] = {}  # The certificates of the last attempt to load, by their flags.
+        self._validity: dict[str, tuple[float, float]] = {}
         self._contexts: Final = Reloading("certificates", config.files, self._make_contexts)
         # The lists are reloaded on their own: a broken renewal of a certificate must not delay a revocation.
         lists = [config.crl_file] if config.crl_file else []
@@ -221,6 +223,11 @@ class Credentials:
         if client is None:
             client = self._default_client = self._default_client or self._make_client_context()
         return client
+
+    def validity(self) -> dict[str, tuple[float, float]]:
+        """`find_validity` of the certificates in use. Generated ones are left out, since no CA vouches for them."""
+        self._contexts.current()
+        return self._validity
 
     def find_objection(self, transport: asyncio.BaseTransport) -> str:
         """The reason to refuse the other side's certificate although a trusted CA has signed it; "" if it is accepted.
@@ -271,7 +278,12 @@ class Credentials:
         config = self.config
         server, own = (None, None) if config.cert_file is None else self._make_server_context()
         is_client = (config.is_peer and config.files) or config.client_cert_file
-        return server, self._make_client_context(own if config.is_peer else None) if is_client else None
+        client = self._make_client_context(own if config.is_peer else None) if is_client else None
+        if self._loaded and not config.auto:
+            from ostraka.transport.certificate_flaws import find_validity
+
+            self._validity = find_validity(self._loaded, config.flag("trusted-ca-file"))
+        return server, client
 
     def _read_revoked(self) -> frozenset[tuple[str, int]]:
         if self.config.crl_file is None:
@@ -331,7 +343,7 @@ class Credentials:
             from ostraka.transport import certificate_flaws, pem
 
             flag = self.config.flag("trusted-ca-file")
-            certificates = pem.read_certificates(flag, path)
+            certificates = self._loaded[flag] = pem.read_certificates(flag, path)
             context.load_verify_locations(cadata=b"".join(each.data for each in certificates))
             _log_flaws(flag, path, certificate_flaws.find_usage_flaws(certificates, purpose is ssl.Purpose.SERVER_AUTH))
 
@@ -343,7 +355,7 @@ class Credentials:
 
         assert cert_file is not None and key_file is not None, "`check` requires both"
         cert_flag, key_flag = self.config.flag(f"{prefix}cert-file"), self.config.flag(f"{prefix}key-file")
-        chain = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file)
+        chain = self._loaded[cert_flag] = pem.load_key_pair(context, cert_flag, cert_file, key_flag, key_file)
         as_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
         _log_flaws(cert_flag, cert_file, certificate_flaws.find_flaws(chain, as_server))
         return certificate_flaws.names_of(chain[0])

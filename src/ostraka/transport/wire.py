@@ -143,6 +143,7 @@ class Usage(Frame, frozen=True, gc=False, tag=41):
     progress: dict[GroupId, int] = {}  # For each joining replica, a number that changes while it gets data.
     damaged: tuple[GroupId, ...] = ()  # Groups with a damaged log and no leader.
     bucket_size: int = 0
+    shares_room: bool = False  # True if `room` is that of its disk, which all processes of its server use.
 
 
 class AskChunk(Frame, frozen=True, gc=False, tag=2):

@@ -276,7 +276,9 @@ def test_a_group_that_depends_on_one_zone_is_a_problem_while_it_could_use_anothe
     assert [each.what for each in problems(catalog.overview())] == ["these data nodes are dead: n1, n4"]
     catalog.contact.clear()
     catalog.plan()
-    assert [each.what for each in problems(catalog.overview())] == ["the loss of one zone would stop group 2"]
+    assert [each.what for each in problems(catalog.overview())] == [
+        "the loss of one zone would stop the keyspace orders"
+    ]
     catalog.settle()
     assert not [*problems(catalog.overview())]
 

@@ -387,7 +387,7 @@ def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
     if target_drains:
         cluster.do(c.SetNodeState(2, c.NodeState.DRAINING))
     cluster.wait(8)
-    assert findings(cluster)[0] == "there is no quorum in group 2"
+    assert findings(cluster)[0] == "there is no quorum in the keyspace orders"
     monkeypatch.setattr(placer, "plan", lambda overview: [])  # The group may be faster than the planner.
     cluster.revive(down[returning])
     cluster.until(lambda: not cluster.placement.is_changing)

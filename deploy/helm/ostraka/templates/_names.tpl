@@ -30,6 +30,15 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
+{{- /* The StatefulSet whose pods an update restarts. */}}
+{{- define "ostraka.rolling" -}}
+{{- $rolling := .Values.rolling | default "members" }}
+{{- if not (has $rolling (list "members" "dataNodes")) }}
+{{- fail (printf "rolling is %v: give members or dataNodes" $rolling) }}
+{{- end }}
+{{- empty (int .Values.dataNodes) | ternary "members" $rolling }}
+{{- end }}
+
 {{- /* The domain of the nodes: a node's host is its pod's name and this. */}}
 {{- define "ostraka.domain" -}}
 {{ include "ostraka.hosts" . }}.{{ .Release.Namespace }}.svc

@@ -7,8 +7,15 @@ metadata:
     {{- include "ostraka.labels" . | nindent 4 }}
 spec:
   serviceName: {{ include "ostraka.hosts" . }}
-  replicas: {{ empty .data | ternary .Values.replicaCount .Values.dataNodes }}
+  {{- $pods := empty .data | ternary .Values.replicaCount .Values.dataNodes }}
+  replicas: {{ $pods }}
   podManagementPolicy: Parallel  # The members of a new cluster wait for each other.
+  minReadySeconds: 10
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate:
+      # A group may have replicas in both sets, so only one of them restarts its pods.
+      partition: {{ eq (include "ostraka.rolling" .) (empty .data | ternary "members" "dataNodes") | ternary 0 $pods }}
   selector:
     matchLabels:
       {{- include "ostraka.labels" . | nindent 6 }}
@@ -43,12 +50,23 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       topologySpreadConstraints:
+        {{- range list .Values.topologyKey (dig "zoneKey" "topology.kubernetes.io/zone" .Values.AsMap) | compact | uniq }}
         - maxSkew: 1
-          topologyKey: {{ .Values.topologyKey }}
+          topologyKey: {{ . }}
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
-              {{- include "ostraka.labels" . | nindent 14 }}
+              {{- include "ostraka.labels" $ | nindent 14 }}
+        {{- end }}
+      affinity:
+        podAntiAffinity:  # This also works on machines without a zone, which the rules above ignore.
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 50
+              podAffinityTerm:
+                topologyKey: {{ .Values.topologyKey }}
+                labelSelector:
+                  matchLabels:
+                    {{- include "ostraka.labels" . | nindent 20 }}
       containers:
         - name: ostraka
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
@@ -142,7 +160,7 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet:
-              path: /readyz{{ if .data }}?exclude=linearizable_read{{ end }}
+              path: /readyz
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 5

@@ -62,7 +62,6 @@ async function draw(again = false) {
 
 let postponed; // The timer that waits for the end of a drawing.
 function showMonitored() {
-  if (overview) showProblems(overview, isLost);
   clearTimeout(postponed);
   if (!MONITORED.includes(route().name)) return;
   if (idleAt === Infinity) postponed = setTimeout(showMonitored, POSTPONEMENT); // Otherwise a slow view would never appear.
@@ -96,14 +95,15 @@ dialog.addEventListener("close", async () => {
 account.addEventListener("click", async () => {
   if (!isLoggedIn()) return askForLogin("");
   logout();
-  await show({ ...overview, findings: null });
+  await show(overview);
   draw();
 });
 
 // Show the state of the cluster around the view.
 async function show(state) {
   if (state.has_users) { // Otherwise there is no login, and looking for one would delay the first view.
-    state.findings ??= await findings().catch(() => null);
+    state.brief ??= state.findings;
+    state.findings = await findings().catch(() => null) ?? state.brief;
     account.textContent = isLoggedIn() ? "Log out" : "Log in";
   }
   account.hidden = !state.has_users;

@@ -7,10 +7,13 @@ const PLOT = { width: 1000, height: 110, top: 18 };
 const CHARTS = [ // The title, the field of a sample, its format, and the lowest top of the axis.
   ["Requests", "requests", rate, 10],
   ["Mean latency", "latency", duration, 0.01],
+  ["99th percentile of latency", "p99", duration, 0.01],
   ["Mean disk sync", "sync", duration, 0.02],
   ["Lag in log entries", "behind", (number) => String(Math.round(number)), 100],
   ["Data on disk", "size", bytes, 1e6],
   ["Delay of the event loop", "delay", duration, 0.02],
+  ["CPU", "cpu", percent, 1],
+  ["Memory", "memory", bytes, 1e8],
 ];
 let chartSpan = 3600; // Seconds.
 
@@ -47,7 +50,7 @@ function chart([title, field, format, least], series, marked, { from, to, step }
     if (values.length > MAX_LEGEND) values.sort((a, b) => (b[1] ?? 0) - (a[1] ?? 0));
     pointed.textContent = time === to ? "" : clock(time);
     legend.replaceChildren(...values.slice(0, MAX_LEGEND).map(([name, value]) =>
-      element("span", { class: colourOf(name) }, `${name} `, element("strong", {}, value == null ? "–" : format(value)))));
+      element("span", { class: colourOf(name) }, `${shortName(name)} `, element("strong", {}, value == null ? "–" : format(value)))));
   };
   showValues(to);
   const point = (event) => {

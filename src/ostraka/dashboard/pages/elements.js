@@ -42,6 +42,7 @@ const shortened = (text) => (text.length > MAX_SHORT_TEXT ? `${text.slice(0, MAX
 const counted = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 const rounded = (number) => Number(number.toFixed(number < 10 ? 1 : 0));
 const rate = (number) => `${rounded(number)}/s`;
+const percent = (share) => `${Math.round(100 * share)} %`;
 const duration = (seconds) => (seconds < 1 ? `${rounded(1000 * seconds)} ms` : `${rounded(seconds)} s`);
 
 function bytes(number) {

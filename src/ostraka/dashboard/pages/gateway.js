@@ -25,13 +25,14 @@ const call = (method, body = {}, keyspace = "") => post(`../v3/${method}`, body,
 const ifForbidden = (result) => (error) => (error.isForbidden ? result : Promise.reject(error));
 
 // Send a request with the user's token. Throws Refused with the server's reason.
-async function post(url, body, keyspace = "") {
+async function post(url, body, keyspace = "", headers = {}) {
   const token = sessionStorage.getItem(TOKEN);
   const answer = await fetch(url, {
     method: "POST",
     headers: {
       "content-type": "application/json",
       "x-ostraka-page": "1", // Behind a proxy, this proves that no other site sends the request.
+      ...headers,
       ...(token && { authorization: token }),
       ...(keyspace && { "grpc-metadata-ostraka-keyspace": keyspace }),
     },
@@ -42,7 +43,7 @@ async function post(url, body, keyspace = "") {
   return found;
 }
 
-// The problems of the cluster. With users enabled, only those who have logged in get them; null for others.
+// The findings, with the details that this user may see; null without a login.
 async function findings() {
   const token = sessionStorage.getItem(TOKEN);
   const answer = token && await fetch("findings", { headers: { authorization: token } });

@@ -1,7 +1,6 @@
 // Sharded keyspaces: their ranges with size and load, their groups, and their open transactions.
 
-const MIN_HOT_RATE = 100; // Reads and writes per second.
-const HOT_FACTOR = 5; // A hot range has this many times the mean load of the others.
+const DESCRIBE_TIMEOUT = "3S"; // Without a quorum, the view appears after this time.
 const MAX_RANGES = 100; // Ranges of a keyspace that are listed: the busiest ones.
 const SIZE_SAMPLE = 8; // The size of a range is estimated from this many keys.
 const MIN_SIZE_AGE = 10_000; // Milliseconds before a range is measured again.
@@ -11,17 +10,6 @@ const keyRange = ({ key, range_end }) => `${firstKey(key)} … ${shown(fromBase6
 const operations = (load) => (load ? load.reads + load.writes : 0);
 const loadsOf = (keyspace) => (monitored("monitoring/loads").data ?? []).filter((each) => each.keyspace === keyspace);
 const totalLoad = (keyspace) => loadsOf(keyspace).reduce((sum, each) => sum + operations(each), 0);
-
-const isHot = (load) => operations(load) >= MIN_HOT_RATE && load.ranges > 1
-  && operations(load) >= HOT_FACTOR * (totalLoad(load.keyspace) - operations(load)) / (load.ranges - 1);
-
-// The hot ranges as problems.
-const hotRanges = () => (monitored("monitoring/loads").data ?? []).filter(isHot).map((each) => ({
-  where: "cluster",
-  what: `hot range: in the keyspace ${each.keyspace}, the range from “${shortened(firstKey(each.key))}” gets much more load than the others`,
-  do: "see Keyspaces; split the range and move a part with `ostraka keyspace`, or spread the popular keys",
-  is_outage: false,
-}));
 
 const sizes = new Map(); // For each range: { keys, size, dueAt }.
 let isMeasuring = false;
@@ -57,8 +45,8 @@ function rangeTable(keyspace, ranges) {
   const size = (each) => sizes.get(sizeId(keyspace, each));
   return table([
     ["Range", (each) => [element("span", { class: "faint" }, `${each.number} `), keyRange(each)]],
-    ["Share of the load", ({ load }) => element("div", { class: isHot(load) ? "bar troubled" : "bar" },
-      shape("svg", {}, shape("rect", { width: `${share(load)}%`, height: "100%" })), element("span", {}, `${share(load)} %`, isHot(load) && " hot"))],
+    ["Share of the load", ({ load }) => element("div", { class: load?.is_hot ? "bar troubled" : "bar" },
+      shape("svg", {}, shape("rect", { width: `${share(load)}%`, height: "100%" })), element("span", {}, `${share(load)} %`, load?.is_hot && " hot"))],
     ["Reads", ({ load }) => rate(load?.reads ?? 0), true],
     ["Writes", ({ load }) => rate(load?.writes ?? 0), true],
     ["Keys", (each) => size(each)?.keys, true],
@@ -67,13 +55,30 @@ function rangeTable(keyspace, ranges) {
   ], ranges, "", "cards ranges");
 }
 
-// The nodes with the replicas of a group, and the reason for their moves.
-function replicasOf(group, member) {
-  const { data } = monitored("nodes/list");
-  const { nodes, joining = [], leaving = [], reason } = data?.groups?.find((each) => each.id === group.id) ?? {};
-  if (!nodes) return data && "all members";
-  const names = nodes.map((id) => member(id) + (joining.includes(id) ? " (joins)" : leaving.includes(id) ? " (leaves)" : ""));
-  return [names.sort().join(", "), reason && element("div", { class: "faint" }, reason)];
+// The placed groups of a keyspace. They are known without a quorum.
+const placedGroups = (keyspace) => (monitored("nodes/list").data?.groups ?? []).filter((each) => each.keyspace === keyspace);
+
+// The nodes with the replicas of these groups. Those that don't answer, join or leave are marked.
+function replicasOf(groups) {
+  const has = (field, { id }) => groups.some((each) => each[field]?.includes(id));
+  const nodes = monitored("nodes/list").data.nodes.filter((each) => has("nodes", each));
+  return nodes.map((node, place) => {
+    const isDown = ["dead", "silent"].includes(node.state);
+    const mark = isDown ? node.state : has("joining", node) ? "joins" : has("leaving", node) && "leaves";
+    return [place > 0 && ", ", element("span", { class: isDown && "down", title: name(node) }, shortName(name(node)), mark && ` (${mark})`)];
+  });
+}
+
+function groupTable(keyspace, described, ranges, member) {
+  const placed = placedGroups(keyspace.name);
+  const replicas = (group) => (group ? [replicasOf([group]), group.reason && element("div", { class: "faint" }, group.reason)]
+    : monitored("nodes/list").data && "all members");
+  return table([
+    ["Group", (each) => [each.id, each.ledger && element("span", { class: "faint" }, " · ledger")]],
+    ["Leader", (each) => (each.leader ? member(each.leader) : element("span", { class: "doubt" }, "unknown"))],
+    ["Replicas", ({ id }) => replicas(placed.find((each) => each.id === id))],
+    ["Ranges", (each) => described && ranges.filter((range) => range.group === each.id).length, true],
+  ], described ?? placed, "");
 }
 
 // The transactions that hold locks. Normally they last for milliseconds.
@@ -93,24 +98,21 @@ function transactions(groups, member) {
 }
 
 async function keyspaces(_, overview) {
-  const { keyspaces: found = [], error } = await call("keyspaces/list").catch(ifForbidden({ error: true }));
+  const { keyspaces: found = [], error } = await post("../v3/keyspaces/list", {}, "", { "grpc-metadata-ostraka-consistency": "eventual" })
+    .catch(ifForbidden({ error: true }));
   if (error) return [heading("Sharded keyspaces", "Only the role root may list them."), nameField("Open a keyspace", (text) => [within("keys", text)])];
   if (!found.length) return [heading("Sharded keyspaces"), element("p", { class: "faint" }, "There are none.")];
-  const names = new Map((overview?.members ?? []).map((each) => [each.id, each.name]));
+  const names = new Map((overview?.members ?? []).map((each) => [each.id, shortName(each.name)]));
   const member = (id) => names.get(BigInt(id).toString(16)) || BigInt(id).toString(16);
-  const described = await Promise.all(found.map((keyspace) => call("keyspaces/describe", { name: keyspace.name }).catch((error) => ({ keyspace, error }))));
+  const described = await Promise.all(found.map((keyspace) =>
+    post("../v3/keyspaces/describe", { name: keyspace.name }, "", { "grpc-timeout": DESCRIBE_TIMEOUT }).catch((error) => ({ keyspace, error }))));
   measure(described.flatMap((each) => busiest(each).map((range) => [each.keyspace, range])));
   return described.flatMap(({ keyspace, groups = [], ranges = [], error }) => [
     heading(keyspace.name, link("Browse its keys", within("keys", keyspace.name), "")),
-    ...error ? [element("p", { class: "bad" }, error.message)] : [
+    ...error ? [element("p", { class: "bad" }, `Its ranges are unknown now: ${error.message}`), groupTable(keyspace, null, [], member)] : [
       rangeTable(keyspace, busiest({ keyspace, ranges })),
       ranges.length > MAX_RANGES && element("p", { class: "faint" }, `The ${MAX_RANGES} busiest of ${ranges.length} ranges.`),
-      table([
-        ["Group", (each) => [each.id, each.ledger && element("span", { class: "faint" }, " · ledger")]],
-        ["Leader", (each) => (each.leader ? member(each.leader) : element("span", { class: "doubt" }, "unknown"))],
-        ["Replicas", (each) => replicasOf(each, member)],
-        ["Ranges", (each) => ranges.filter((range) => range.group === each.id).length, true],
-      ], groups, ""),
+      groupTable(keyspace, groups, ranges, member),
       ...transactions(groups, member),
     ],
   ]);

@@ -1,8 +1,29 @@
 // The picture of the cluster: its nodes on a circle, sorted by zone, and the links between them.
 
 const MAX_LABELLED = 14; // In larger clusters, nodes are dots, and only broken links are drawn.
-const MAX_LABEL = 8; // Characters. Longer names lose their beginning, which they usually share.
+const MAX_LABEL = 8; // Characters.
 const BOX = { width: 70, height: 40 };
+
+// The short names of nodes, by their names. They have the first form in which all differ, and fit into `limit`.
+function shortNames(names, limit = Infinity) {
+  const words = (text) => text.split(/[-._:]/);
+  const long = names.filter((each) => each.length > MAX_LABEL).map(words);
+  const distinctive = (text) => words(text).filter((word, place) => long.length < 2 || long.some((each) => each[place] !== word)).join("-");
+  const forms = [
+    (text) => text.replace(/\.[a-z].*?(?=(\.\d+)?$)/, ""), // Without the domain, and with the number of a process.
+    distinctive,
+    (text) => `…${distinctive(text).slice(1 - limit)}`,
+    (text) => `${distinctive(text).slice(0, limit - 1)}…`,
+    (text) => `#${names.indexOf(text) + 1}`, // The row in the table of nodes.
+  ];
+  for (const form of forms) {
+    const short = new Map(names.map((each) => [each, each.length > MAX_LABEL ? form(each) : each]));
+    if (new Set([...short.values()].filter((each) => each && each.length <= limit)).size === short.size) return short;
+  }
+  return new Map();
+}
+
+const shortName = (text, limit) => shortNames((overview?.members ?? []).map(name), limit).get(text) ?? text;
 
 // True if two nodes hear each other, false if one does not hear the other, null if they keep no link.
 function linkWorks(one, other) {
@@ -59,7 +80,7 @@ function picture(now) {
     shape("title", {}, `${name(node)}: ${states[place][0]}`),
     isLabelled ? [
       shape("rect", { ...BOX, x: -BOX.width / 2, y: -BOX.height / 2, rx: 8 }),
-      shape("text", { y: -2, class: "name" }, name(node).length > MAX_LABEL ? `…${name(node).slice(1 - MAX_LABEL)}` : name(node)),
+      shape("text", { y: -2, class: "name" }, shortName(name(node), MAX_LABEL)),
       shape("text", { y: 13 }, states[place][0]),
     ] : shape("rect", { x: -5, y: -5, width: 10, height: 10, rx: 5 })));
   const half = Math.max(160, outer + 12);

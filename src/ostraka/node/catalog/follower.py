@@ -86,6 +86,8 @@ class CatalogFollower:
 
     def status(self) -> Status:
         own, index, members = self._host.identity.member, self._meta.index, self._meta.members
+        if (group := self._host.groups.get(DEFAULT_GROUP)) is not None:
+            index = group.applied  # Later entries have not changed the catalog, so they are no lag.
         log = 0, 0, index, index
         return Status(own, ROLE, self._epoch, self._leader, *log, members, members.everyone(), 0, self._is_recovering)
 

@@ -1,4 +1,4 @@
-"""The state of the placement in an operator's words, for `ostraka nodes`, `ostraka doctor` and the metrics."""
+"""The state of the placement in an operator's words."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from ostraka.api.monitoring import Finding
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import Placement, ReplicaState
-from ostraka.node.host_core import Problem
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import obstacles
 from ostraka.node.placement.ring import dead_owners
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 
 NODE_STATES: Final = ("active", "full", "draining", "silent", "dead")
-MAX_NAMED_GROUPS: Final = 8
+MAX_NAMED_KEYSPACES: Final = 8
 
 _CHECK: Final = "check the process and the network of"  # A silent node may run, and only be cut off.
 
@@ -31,12 +31,16 @@ def state_of(view: NodeView) -> str:
 
 
 def missing_replicas(overview: Overview) -> dict[GroupId, int]:
-    """For each placed group, the number of possible replicas that are incomplete, or whose nodes don't answer."""
+    """For each placed group, the number of wanted replicas that don't exist, are incomplete, or don't answer.
+
+    A single server promises no redundancy, so a group that began there, and has no other machine, wants one replica.
+    """
     placements, missing = overview.placements, {}
+    is_single = len({view.node.machine for view in overview.nodes.values()}) == 1
     for keyspace in overview.placed_keyspaces:
-        possible = overview.possible_replicas(placements.keyspaces[keyspace.number].replicas)
-        for group in keyspace.groups:
-            missing[group] = max(possible - len(overview.intact(group, placements.groups[group].source)), 0)
+        for each in [placements.groups[group] for group in keyspace.groups]:
+            wanted = 1 if is_single and len(each.founders) == 1 else placements.keyspaces[keyspace.number].replicas
+            missing[each.group] = max(wanted - len(overview.intact(each.group, each.source)), 0)
     return missing
 
 
@@ -46,7 +50,7 @@ def stuck_nodes(overview: Overview) -> dict[NodeId, str]:
     return obstacles(overview, [node for node, view in nodes if view.is_draining or state_of(view) == "full"])
 
 
-def problems(overview: Overview) -> Iterator[Problem]:
+def problems(overview: Overview) -> Iterator[Finding]:
     """All problems of the placement, the worst first."""
     groups = overview.placements.groups
     yield from _stranded(overview)
@@ -54,38 +58,39 @@ def problems(overview: Overview) -> Iterator[Problem]:
         return
     if overview.is_cut_off:
         advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
-        yield Problem("most nodes don't report to the answering member, so no replica is moved", advice)
+        yield Finding("placement", "most nodes don't report to the answering member, so no replica is moved", advice)
         return
     lost = [each for each in groups if _lacks_quorum(overview, groups[each])]
     if down := [each for each in lost if _absent(overview, [each])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
-        yield Problem(f"there is no quorum in {_groups(down)}", advice, outage=True)
+        yield Finding("quorum", f"there is no quorum in {_keyspaces(overview, down)}", advice, outage=True)
     if given_up := [each for each in lost if each not in down and overview.forked.intersection(groups[each].nodes)]:
-        yield Problem(
-            f"there is no quorum in {_groups(given_up)} without the removed nodes", REPLACE_KEYSPACE_ADVICE, outage=True
-        )
+        what = f"there is no quorum in {_keyspaces(overview, given_up)} without the removed nodes"
+        yield Finding("lost", what, REPLACE_KEYSPACE_ADVICE, outage=True)
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
-        absent = _absent(overview, weak)
-        advice = f"{_CHECK} {absent}; after --repair-after, other" if absent else "other"
-        yield Problem(f"replicas are missing in {_groups(weak)}", f"{advice} machines with room get them")
+        if absent := _absent(overview, weak):
+            advice = f"{_CHECK} {absent}; after --repair-after, other machines with room get them"
+        else:
+            advice = "other machines with room get them: add one if there is none, or lower the keyspace's --replicas"
+        yield Finding("replicas", f"replicas are missing in {_keyspaces(overview, weak)}", advice)
     if crowded := [each for each in groups if each not in lost and _depends_on_a_zone(overview, groups[each])]:
         advice = "wait until replicas have moved to the other zones, whose nodes must run and have room"
-        yield Problem(f"the loss of one zone would stop {_groups(crowded)}", advice)
+        yield Finding("placement", f"the loss of one zone would stop {_keyspaces(overview, crowded)}", advice)
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
         advice = f"{_CHECK} {name}; if its disk is lost, `ostraka bucket ring --drop {node:x}` restores them"
-        yield Problem(f"copies of buckets are missing, since {name} is dead", advice)
+        yield Finding("replicas", f"copies of buckets are missing, since {name} is dead", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
-        yield Problem(what, "start or add a node, or delete data or a keyspace")
+        yield Finding("placement", what, "start or add a node, or delete data or a keyspace")
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
-        yield Problem(what, "check its disk, and that it reaches the peer URLs of all other nodes")
+        yield Finding("placement", what, "check its disk, and that it reaches the peer URLs of all other nodes")
     if dead := [
         node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member
     ]:
         advice = "start them, or run `ostraka node remove` for each; until then, an upgrade can't end"
-        yield Problem(f"these data nodes are dead: {overview.names(dead)}", advice)
+        yield Finding("down", f"these data nodes are dead: {overview.names(dead)}", advice)
 
 
 def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
@@ -104,7 +109,7 @@ def _depends_on_a_zone(overview: Overview, placement: Placement) -> bool:
     return 2 * most >= len(nodes) > 2 * math.ceil(len(nodes) / max(len(zones), 1))
 
 
-def _stranded(overview: Overview) -> Iterator[Problem]:
+def _stranded(overview: Overview) -> Iterator[Finding]:
     """Keyspaces with a group whose undamaged replicas are no quorum. A damaged one may not know its configuration."""
     for keyspace in overview.placed_keyspaces:
         for group in keyspace.groups:
@@ -112,7 +117,7 @@ def _stranded(overview: Overview) -> Iterator[Problem]:
             damaged = set(overview.alive(nodes)).difference(overview.intact(group, nodes))
             if damaged and 2 * len(damaged) >= len(nodes) and not overview.alive([overview.usage_of(group).leader]):
                 what = f"the keyspace {keyspace.name} has too few replicas to repair the log of"
-                yield Problem(f"{what} {overview.names(damaged)}", REPLACE_KEYSPACE_ADVICE, outage=True)
+                yield Finding("lost", f"{what} {overview.names(damaged)}", REPLACE_KEYSPACE_ADVICE, outage=True)
                 break
 
 
@@ -121,6 +126,13 @@ def _absent(overview: Overview, groups: Sequence[GroupId]) -> str:
     return overview.names(nodes.difference(overview.alive(nodes)))
 
 
-def _groups(groups: Sequence[GroupId]) -> str:
-    rest = f" and {len(groups) - MAX_NAMED_GROUPS} more" if len(groups) > MAX_NAMED_GROUPS else ""
-    return f"group{'s' if groups[1:] else ''} {', '.join(map(str, groups[:MAX_NAMED_GROUPS]))}{rest}"
+def _keyspaces(overview: Overview, groups: Sequence[GroupId]) -> str:
+    """The keyspaces with these groups, such as "the keyspace orders (2 of 5 groups)"."""
+    counts = [(each, len(set(groups).intersection(each.groups))) for each in overview.placed_keyspaces]
+    names = [
+        each.name if count == len(each.groups) else f"{each.name} ({count} of {len(each.groups)} groups)"
+        for each, count in counts
+        if count
+    ]
+    rest = f" and {len(names) - MAX_NAMED_KEYSPACES} more" if len(names) > MAX_NAMED_KEYSPACES else ""
+    return f"the keyspace{'s' if names[1:] else ''} {', '.join(names[:MAX_NAMED_KEYSPACES])}{rest}"

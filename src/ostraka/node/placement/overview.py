@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from ostraka.database.commands import Keyspace, Node, NodeState
 from ostraka.model.buckets import Bucket, Ring
@@ -41,6 +42,9 @@ class NodeView(msgspec.Struct, frozen=True):
     damaged: tuple[GroupId, ...] = ()
     bucket_size: int = 0
     was_full: bool = False  # True if it was full a short time ago.
+    sharing: dict[
+        NodeId, int
+    ] = {}  # The sizes of the processes that share `room`, with this one. Empty: it is its own.
 
     @property
     def name(self) -> str:
@@ -57,11 +61,18 @@ class NodeView(msgspec.Struct, frozen=True):
 
     def free_share(self, added: int = 0) -> float:
         """The part of the node's capacity that is free after it has taken this many bytes."""
-        return (self.room - added) / max(self.size + self.room, 1)
+        return (self.room - added) / max((sum(self.sharing.values()) or self.size) + self.room, 1)
 
     def has_room(self, added: int, free_share: float) -> bool:
         """True if this share stays free. Sizes are estimates, so a node that was full takes only necessary data."""
         return self.free_share(added) >= free_share and not (self.was_full and free_share >= ROOMY_SHARE)
+
+
+def present_nodes(nodes: Sequence[Node]) -> list[Node]:
+    """The nodes that were not removed. All processes of a server drain with the first one, also those that are new."""
+    draining = {each.id for each in nodes if each.state is NodeState.DRAINING}
+    present = [each for each in nodes if each.state is not NodeState.REMOVED]
+    return [replace(each, state=NodeState.DRAINING) if each.machine in draining else each for each in present]
 
 
 class GroupUsage(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ from ostraka.model.requests import Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.placement.findings import state_of
-from ostraka.node.placement.overview import Overview
+from ostraka.node.placement.overview import Overview, present_nodes
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.reconfiguration import Reconfiguration
 from ostraka.node.placement.reports import Reports
@@ -68,7 +68,7 @@ class Placer:
             # A former preferred leader with an older catalog has a lower priority.
             group.set_priority(1 + placement.version if placement.leader == host.identity.member else 0)
         self._reconfigure()
-        nodes = [each for each in self._catalog.query(ListNodes()) if each.state is not NodeState.REMOVED]
+        nodes = present_nodes(self._catalog.query(ListNodes()))
         self.has_data_nodes = not all(each.is_member for each in nodes)
         self.machines = len({each.machine for each in nodes if each.state is NodeState.ACTIVE})
         self._is_needed = bool(placements.groups or placements.full_nodes) or self.has_data_nodes
@@ -210,5 +210,7 @@ def _event(overview: Overview, command: Command) -> str:
         return f"the keyspace {name} gains its group number {command.groups + 1}, on {overview.names(command.nodes)}"
     if isinstance(command, BeginPlacement) and command.reason:
         before = overview.names(overview.placements.groups[command.group].target)
-        return f"group {command.group} moves from {before} to {overview.names(command.nodes)}: {command.reason}"
+        name = next(each.name for each in overview.keyspaces if command.group in each.groups)
+        after = overview.names(command.nodes)
+        return f"group {command.group} of {name} moves from {before} to {after}: {command.reason}"
     return ""

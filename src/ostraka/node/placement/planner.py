@@ -151,12 +151,13 @@ class _Plan:
         return [*found, leave_obstacle(overview, node)] if node in overview.ring.holders else found
 
     def _obstacle(self, placement: Placement, node: NodeId) -> str:
-        group, others = placement.group, [each for each in placement.target if each != node]
+        others, number = [each for each in placement.target if each != node], self._keyspace_of[placement.group]
+        group = f"{placement.group} of {next(each.name for each in self._keyspaces if each.number == number)}"
         if not self._overview.may_have_quorum(placement):
             return f"group {group} has no quorum"
         if any(self._has_stalled(placement, each) for each in placement.nodes_in(ReplicaState.JOINING)):
             return f"the move of group {group} makes no progress"
-        is_spare = node not in placement.target or len(others) >= self._wanted[self._keyspace_of[group]]
+        is_spare = node not in placement.target or len(others) >= self._wanted[number]
         if is_spare or self._best_targets(placement, others, FULL_SHARE):
             return ""
         possible = self._ranked(_NEW_KEYSPACE, others, [each for each in self.usable if each not in placement.nodes])
@@ -209,7 +210,11 @@ class _Plan:
             return "drains"
         if self._shares_machine(node, group):  # A move between two processes was canceled.
             return "shares its machine with another replica"
-        return "is full" if view.free_share(-self._outgoing[node]) < FULL_SHARE else ""
+        return "is full" if view.free_share(-self._on_disk(self._outgoing, node)) < FULL_SHARE else ""
+
+    def _on_disk(self, moving: Counter[NodeId], node: NodeId) -> int:
+        """The moving bytes that change this node's room."""
+        return sum(moving[each] for each in self._nodes[node].sharing or (node,))
 
     def _shares_machine(self, node: NodeId, group: Sequence[NodeId]) -> bool:
         machines = [self._nodes[each].node.machine for each in group if each in self._nodes]
@@ -333,7 +338,7 @@ class _Plan:
             return f"has the maximum of {MAX_GROUPS} groups"
         if self._has_stalled(placement, node):
             return "got no data in the last attempt"
-        size = self._incoming[node] + self._overview.usage_of(placement.group).size
+        size = self._on_disk(self._incoming, node) + self._overview.usage_of(placement.group).size
         return "" if self._nodes[node].has_room(size, free_share) else "has too little room"
 
     def _ranked(self, keyspace: int, others: Sequence[NodeId], among: Iterable[NodeId]) -> list[NodeId]:

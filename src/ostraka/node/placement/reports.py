@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
 from ostraka.database.cluster.lineage import forked_nodes
-from ostraka.database.commands import ListBuckets, ListKeyspaces, ListNodes, ListPlacements, Node, NodeState
+from ostraka.database.commands import ListBuckets, ListKeyspaces, ListNodes, ListPlacements, Node
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Index, Instant, NodeId
 from ostraka.model.placement import REPAIR_AFTER, Placements, ReplicaState
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.placement.overview import FULL_SHARE, NO_RING, UNKNOWN_ROOM, Contact, GroupUsage, NodeView, Overview
+from ostraka.node.placement.overview import (
+    FULL_SHARE,
+    NO_RING,
+    UNKNOWN_ROOM,
+    Contact,
+    GroupUsage,
+    NodeView,
+    Overview,
+    present_nodes,
+)
 from ostraka.transport import wire
 
 MISSED_REPORTS: Final = 5
@@ -31,9 +41,10 @@ class Reports:
     """Sends this node's reports, and keeps those of the others."""
 
     def __init__(self, host: Host, catalog: Group, interval: Duration) -> None:
-        # The server and the buckets set these four.
+        # The server and the buckets set these five.
         self.repair_after = REPAIR_AFTER
         self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
+        self.shares_room = False
         self.counted_size: Callable[[int], int] = lambda size: size  # The room that files of this size take.
         self.bucket_size: Callable[[], int] = lambda: 0
         self._host: Final = host
@@ -73,7 +84,7 @@ class Reports:
         }
         bucket_size = self.counted_size(self.bucket_size())
         damaged = [each.id for each in host.groups.values() if each.log_damage and not each.leader]
-        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), bucket_size)
+        usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), bucket_size, self.shares_room)
         self._received(host.identity.member, usage)
         for member in self._catalog.meta.members.everyone():
             if member != host.identity.member:
@@ -87,7 +98,11 @@ class Reports:
     def overview(self) -> Overview:
         """The nodes and groups, as this member sees them now."""
         query = self._catalog.query
-        nodes = {each.id: self._view(each) for each in query(ListNodes()) if each.state is not NodeState.REMOVED}
+        present, disks = present_nodes(query(ListNodes())), defaultdict[NodeId, dict[NodeId, int]](dict)
+        for each in present:
+            if each.id in self._last and (last := self._last[each.id][1]).shares_room:
+                disks[each.machine][each.id] = last.size
+        nodes = {each.id: self._view(each, disks[each.machine]) for each in present}
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
         forked = frozenset(forked_nodes(self._catalog.table))
@@ -112,7 +127,7 @@ class Reports:
                 self._stalled[group, node] = now + AVOIDED_REPORTS * self._interval
         return frozenset(self._stalled)
 
-    def _view(self, node: Node) -> NodeView:
+    def _view(self, node: Node, sharing: dict[NodeId, int]) -> NodeView:
         now = self._host.clock.now()
         heard, usage = self._last.setdefault(node.id, (now, _UNKNOWN))
         is_linked = node.id in self._host.connected or node.id == self._host.identity.member
@@ -122,8 +137,11 @@ class Reports:
         else:
             contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT
         is_learner = node.id in self._catalog.meta.members.learners
-        details = usage.damaged, usage.bucket_size, now < self._full_until.get(node.id, now)
-        return NodeView(node, contact, now - heard, usage.size, usage.room, is_learner, *details)
+        details = usage.damaged, usage.bucket_size, now < self._full_until.get(node.id, now), sharing
+        view = NodeView(node, contact, now - heard, usage.size, usage.room, is_learner, *details)
+        if sharing and view.free_share() < FULL_SHARE:
+            self._full_until[node.id] = heard + AVOIDED_REPORTS * self._interval
+        return view
 
     def _received(self, node: NodeId, usage: wire.Usage) -> None:
         before = self._last.get(node, (0, _UNKNOWN))[1]

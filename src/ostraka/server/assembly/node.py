@@ -143,6 +143,7 @@ class ServerNode:
         self.group: Group = group
         self.keyspaces = Keyspaces(host, group, consensus, settings, config.request_timeout())
         self.keyspaces.placer.reports.repair_after = config.repair_after
+        self.keyspaces.placer.reports.shares_room = not config.quota
         make_session_key = partial(platform.secrets.randbytes, SESSION_KEY_BYTES)
         self.buckets = Buckets(host, group, self.keyspaces, platform.wall_clock, make_session_key)
         if config.is_data_node:
@@ -217,6 +218,8 @@ class ServerNode:
         self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
         self.monitor = Monitor(
             self.member,
+            config,
+            platform.vitals,
             self._network,
             platform.event_file,
             platform.wall_clock,
@@ -270,7 +273,7 @@ class ServerNode:
         self.monitor.start(config.name)
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
         DeletionSweeper(self.host, self.group).start()
-        AutoCompaction(member, config.retention).start()
+        AutoCompaction(member, config.retention, config.inherits_retention).start()
         self.corruption_check.start()
         DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale).start()
         self._expire_calls()

@@ -21,6 +21,7 @@ from ostraka.node.metrics import NodeMetrics
 from ostraka.node.signing import Signer
 from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.snapshot import StartBackup
 from ostraka.server.tasks.backup_schedule import BackupEnded
@@ -46,6 +47,7 @@ class Platform:
         self.scale = 1.0  # The factor for sizes on a small volume: see `disk_space`.
         self.flush_policy = FlushPolicy()
         self.reserves = Reserves()
+        self.vitals = Vitals()
         self.event_file: EventFile | None = None
         self.start_backup: StartBackup | None = None
 

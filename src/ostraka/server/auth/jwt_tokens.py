@@ -11,11 +11,17 @@ import math
 import time
 import warnings
 from collections.abc import Callable
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
 
 import jwt
-from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    PublicFormat,
+    load_pem_private_key,
+    load_pem_public_key,
+)
 
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import Caller
@@ -41,6 +47,13 @@ class JwtTokens:
         self._verified: Final[dict[str, tuple[Caller, float]]] = {}  # Caller and expiry time, by token.
         if self.can_sign:
             self._test_keys()
+
+    @property
+    def description(self) -> str:
+        """The method, and a fingerprint of the key. It is too short to confirm a guess of a secret."""
+        key = self._verifying_key
+        data = key if isinstance(key, bytes) else key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        return f"jwt with {self._method} and the key {sha256(data).hexdigest()[:4]}"
 
     @property
     def can_sign(self) -> bool:

@@ -34,6 +34,8 @@ RENEWALS_PER_TTL: Final = 4
 class SimpleTokens:
     """The simple tokens of one member."""
 
+    description: Final = "simple"
+
     def __init__(self, host: Host, group: Group, ttl: Duration = 300 * SECOND, secrets: Random | None = None) -> None:
         """`ttl`: the lifetime of a token after its last use."""
         self.ttl: Final = ttl

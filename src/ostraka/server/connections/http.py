@@ -55,7 +55,7 @@ class HttpPages:
     ) -> None:
         """`router` serves the calls of the JSON gateway, if there is one. `dashboard` serves the pages below /ui.
 
-        `browsers`: the rules for requests to both. `metrics_of`: see `process_metrics`.
+        `browsers`: the rules for requests to both. `metrics_of`: see `process_pages`.
         """
         browsers = browsers or BrowserRules()
         self.gateway: Final = JsonGateway(member, router)

@@ -7,6 +7,7 @@ import os
 import pickle
 import sys
 import threading
+from contextlib import suppress
 
 from ostraka import __version__
 from ostraka.server.process import logs
@@ -33,7 +34,8 @@ def main() -> int:
 
 
 def _end_with_first_process() -> None:
-    os.read(sys.stdin.fileno(), 1)
+    with suppress(ConnectionError):  # It has left heartbeats unread.
+        os.read(sys.stdin.fileno(), 1)
     os._exit(1)  # A crash is safe. An orderly stop would keep the ports from the next server.
 
 

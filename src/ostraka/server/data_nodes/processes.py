@@ -2,7 +2,8 @@
 
 Process 2 of the node `a` is the node `a.2`, with its data in the folder `process-2`. The first process adds the others
 to the cluster itself, so they need no credentials. Each gets its configuration on its standard input, and ends at once
-when that closes. So none outlives the first one.
+when that closes. So none outlives the first one. Its event loop sends heartbeats back, and it is killed if they end:
+the kernel would go on giving it a share of all new connections.
 
 Evidence: tests/process/test_data_nodes.py.
 """
@@ -11,10 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import pickle
+import socket
 import sys
 from contextlib import suppress
-from subprocess import PIPE, Popen
+from subprocess import Popen
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,13 +35,16 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
+from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
+from ostraka.server.data_nodes.process_pages import fetch_page
 from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, CorruptionChecks, ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.transport.tcp import TcpNetwork
 from ostraka.transport.urls import endpoint, same_endpoints
 from ostraka.transport.wire import RosterMember
 
@@ -46,6 +52,8 @@ MIN_RESTART_DELAY: Final = 0.5  # Seconds. Doubled while a process ends again wi
 MAX_RESTART_DELAY: Final = 30.0
 POLL_INTERVAL: Final = 0.2  # Seconds between two checks that a process runs.
 STOP_TIMEOUT: Final = 15.0  # Seconds between SIGTERM and SIGKILL.
+HEARTBEAT_INTERVAL: Final = 1.0  # Seconds.
+HANG_GROWTH: Final = 2  # The limit grows if a process hangs soon after its start: it may only replay long work.
 PORT_OFFSET: Final = 10  # By default, the second process has this much higher a peer port than the first.
 
 log = logging.getLogger("ostraka.server")
@@ -85,9 +93,11 @@ def process_config(first: ServerConfig, number: int) -> ServerConfig:
 class Processes:
     """Starts, restarts and stops the further processes of a server."""
 
-    def __init__(self, member: Member, config: ServerConfig, dashboard: object) -> None:
+    def __init__(self, member: Member, network: TcpNetwork, config: ServerConfig, dashboard: object) -> None:
         """`dashboard`: the server's `MakeDashboard`. Raises ConfigurationError."""
         self._member: Final = member
+        self.hung: Final[set[str]] = set()  # The names of the processes that were killed, and have not ended yet.
+        self._network: Final = network
         self._dashboard: Final = dashboard
         self._peer_urls: Final = config.initial_advertise_peer_urls
         self._tasks: list[asyncio.Task[None]] = []
@@ -115,15 +125,33 @@ class Processes:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
+    async def liveness(self) -> str:
+        """The check of /livez. A process that waits for a broken disk survives SIGKILL, and keeps its port."""
+        return f"these processes hang: {', '.join(sorted(self.hung))}" if self.hung else ""
+
+    async def readiness(self) -> str:
+        """The check of /readyz: all further processes are ready."""
+        try:
+            for each in self._configs:
+                if not (each.data_dir / REMOVED_FILE).exists() and not is_new(each):  # A new one has no replicas.
+                    await fetch_page(self._member, self._network, str(each.process), "/readyz")
+        except OSError as error:
+            return f"{each.name} is not ready: {error}"
+        return ""
+
     async def _supervise(self, config: ServerConfig) -> None:
         loop, delay = asyncio.get_running_loop(), MIN_RESTART_DELAY
+        usual = max_silence = config.request_timeout() / SECOND
         while True:
             began = loop.time()
             try:
-                code = await self._run(config, await self._join(config) if is_new(config) else None)
+                code = await self._run(config, await self._join(config) if is_new(config) else None, max_silence)
                 problem = f"has ended with code {code}"
             except (OstrakaError, OSError) as error:
                 problem = f"can't start: {error}"
+            hung_soon = config.name in self.hung and loop.time() - began < max_silence + MAX_RESTART_DELAY
+            max_silence = HANG_GROWTH * max_silence if hung_soon else usual
+            self.hung.discard(config.name)
             if (config.data_dir / REMOVED_FILE).exists():
                 return
             if loop.time() - began > MAX_RESTART_DELAY:
@@ -178,19 +206,44 @@ class Processes:
         if isinstance(done := decode_reply(answer), Failure):
             raise Refused(done.message)
 
-    async def _run(self, config: ServerConfig, joined: JoinInfo | None) -> int:
-        """Run a process until it ends. Returns its exit code."""
+    async def _run(self, config: ServerConfig, joined: JoinInfo | None, max_silence: float) -> int:
+        """Run a process until it ends, or hangs for `max_silence` seconds. Returns its exit code."""
         command = sys.executable, "-P", "-m", "ostraka.server.data_nodes", __version__, config.name
-        with Popen(command, bufsize=0, stdin=PIPE) as process:
-            assert process.stdin is not None, "it is a pipe"
+        ours, theirs = socket.socketpair()
+        with ours, theirs, Popen(command, stdin=theirs.fileno()) as process:
             try:
-                process.stdin.write(pickle.dumps((config, joined, self._dashboard)))
+                theirs.close()
+                ours.sendall(pickle.dumps((config, joined, self._dashboard)))
+                if await _hangs(process, ours, max_silence):
+                    text = f"the process {config.name} has hung for {max_silence:.0f} s, and is killed"
+                    self._member.host.timeline.record("process", text, True)
+                    self.hung.add(config.name)
+                    process.kill()
                 return await _ended(process)
             finally:
                 process.terminate()
                 with suppress(TimeoutError):
                     await asyncio.wait_for(_ended(process), STOP_TIMEOUT)
                 process.kill()
+
+
+def send_heartbeats() -> None:
+    """Tell the first process regularly that the event loop of this further one runs."""
+    with suppress(OSError), socket.socket(fileno=os.dup(sys.stdin.fileno())) as first:
+        first.send(b".", socket.MSG_DONTWAIT)
+    asyncio.get_running_loop().call_later(HEARTBEAT_INTERVAL, send_heartbeats)
+
+
+async def _hangs(process: Popen[bytes], heartbeats: socket.socket, max_silence: float) -> bool:
+    """Wait until a process ends (False), or its heartbeats do (True). Before the first one, it has no clients."""
+    left = float("inf")  # Polls count, and not the clock, so that a pause of the whole machine kills nothing.
+    while process.poll() is None and left > 0:
+        await asyncio.sleep(POLL_INTERVAL)
+        left -= POLL_INTERVAL
+        with suppress(OSError):
+            if heartbeats.recv(4096, socket.MSG_DONTWAIT):
+                left = max_silence
+    return left <= 0
 
 
 async def _ended(process: Popen[bytes]) -> int:

@@ -12,17 +12,22 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka import __version__
-from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Load, Sample
+from ostraka.api.findings import SETTLING_TIME, of_health
+from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Finding, Load, Sample
 from ostraka.database.commands import ListNodes, NodeState, ReadStatus
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.metrics import Histogram
 from ostraka.server.monitoring.changes import Changes
+from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.peers import Peers
 from ostraka.server.monitoring.ranges import Ranges
-from ostraka.server.monitoring.records import SAMPLE_SECONDS, Report
+from ostraka.server.monitoring.records import SAMPLE_SECONDS, Details, Report
 from ostraka.server.monitoring.sampling import Sampler
-from ostraka.server.monitoring.status import own_health
+from ostraka.server.monitoring.shared_settings import shared_settings
+from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
+from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peer_network import PeerNetwork
 
@@ -37,6 +42,8 @@ class Monitor:
     def __init__(
         self,
         member: Member,
+        config: ServerConfig,
+        vitals: Vitals,
         network: PeerNetwork,
         file: EventFile | None,
         wall_clock: Callable[[], int],
@@ -50,9 +57,11 @@ class Monitor:
         self._own: Final = member.records.of[member.id]
         self._changes: Final = Changes(member)
         self._ranges: Final = Ranges(member)
-        self._peers: Final = Peers(member, network)
-        self._sampler: Final = Sampler(member, lateness)
-        self._sampled_at = member.host.clock.now()
+        self._peers: Final = Peers(member, network, wall_clock)
+        self._sampler: Final = Sampler(member, lateness, vitals)
+        self._checks: Final = Checks(member, config.backups, vitals)
+        self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention
+        self._sampled_at = self._led_at = member.host.clock.now()
         self._ticks = 0
         self._unsent: list[Event] = []
         self._started: list[NodeId] = []  # The nodes of the cluster, without those that have never run.
@@ -112,7 +121,11 @@ class Monitor:
     def _report(self) -> None:
         self._peers.listen(self._started)
         samples, loads = self._sample_if_due()
-        health = own_health(self._member)
+        if samples and self._member.ready:
+            self._checks.run(samples[0].time)
+        health, now = own_health(self._member), self._host.clock.now()
+        if health.has_leader:
+            self._led_at = now
         health = replace(
             health,
             links={f"{peer:x}": works for peer, works in self._peers.links.items()},
@@ -120,10 +133,21 @@ class Monitor:
             sample=samples[0] if samples else health.sample,
             has_slow_disk=self._sampler.slow_disk.is_exceeded,
             is_overloaded=self._sampler.overload.is_exceeded,
+            had_leader=now - self._led_at < SETTLING_TIME * SECOND,
+            has_new_links=now - self._peers.changed_at < SETTLING_TIME * SECOND,
         )
-        self._own.add(Report(health, (), samples, loads))
+        details = Details(max(self._wall_clock(), 0) / SECOND, own_problems(self._member), *self._settings)
+        self._own.add(Report(health, (), samples, loads, details))
         events, self._unsent = self._unsent, []
-        self._peers.send(Report(health, events, samples, loads))
+        self._peers.send(Report(health, events, samples, loads, details, self._for_data_nodes() if samples else None))
+
+    def _for_data_nodes(self) -> tuple[Finding, ...] | None:
+        """A member's findings, without those of the links, which each node judges itself."""
+        keyspaces = self._member.keyspaces
+        if keyspaces is None or not (keyspaces.is_member and keyspaces.placer.has_data_nodes):
+            return None
+        nodes = node_statuses(self._member, for_root=True)
+        return (*[finding for each in nodes for finding in each.findings], *of_health(nodes))
 
     def _sample_if_due(self) -> tuple[list[Sample], list[Load] | None]:
         self._ticks += 1

@@ -7,13 +7,13 @@ report every tick, and a link works only while bytes arrive. Consensus does not 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.model.ids import DEFAULT_GROUP, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Instant, NodeId
 from ostraka.server.monitoring.records import Report
 from ostraka.server.rpc.member import Member
 from ostraka.transport import wire
@@ -32,8 +32,10 @@ _decode: Final = msgspec.msgpack.Decoder(Report).decode
 class Peers:
     """The other nodes, as one node sees them."""
 
-    def __init__(self, member: Member, network: PeerNetwork) -> None:
+    def __init__(self, member: Member, network: PeerNetwork, wall_clock: Callable[[], int]) -> None:
         self.links: Final[dict[NodeId, bool]] = {}  # True for those that work. A new link is missing at first.
+        self.changed_at: Instant = member.host.clock.now()  # The last change of `links`.
+        self._wall_clock: Final = wall_clock
         self._member: Final = member
         self._network: Final = network
         self._received: dict[NodeId, int] = {}  # Bytes at the last tick.
@@ -46,7 +48,10 @@ class Peers:
             report = _decode(frame.content)
         except RecursionError:
             raise msgspec.DecodeError("the report is nested too deeply") from None
-        self._member.records.of[sender].add(report)
+        record = self._member.records.of[sender]
+        record.add(report)
+        if report.details is not None:
+            record.clock_offsets.append(report.details.clock - self._wall_clock() / SECOND)
 
     def listen(self, nodes: Collection[NodeId]) -> None:
         """Count a tick for the links that this node keeps to any of these nodes."""
@@ -56,7 +61,7 @@ class Peers:
         for peer in before.keys() - self._received.keys():
             self.links.pop(peer, None)
             del self._silent[peer]
-            self._forget_present(peer)
+            self._member.records.of[peer].forget_present()
         for peer in peers:
             is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
             self._silent[peer] = 0 if is_heard else self._silent[peer] + 1
@@ -75,23 +80,22 @@ class Peers:
             peers = [peer for peer, works in links.items() if works == now and self.links.get(peer) == before]
             if names := ", ".join(sorted(map(timeline.name, peers))):
                 timeline.record("link", text.format(timeline.name(self._member.id), names), not now)
+        if not links.items() <= self.links.items():
+            self.changed_at = self._member.host.clock.now()
         self.links.update(links)
         for peer in [peer for peer, works in links.items() if not works]:
-            self._forget_present(peer)
-
-    def _forget_present(self, peer: NodeId) -> None:
-        record = self._member.records.of[peer]
-        record.health, record.loads = None, ()
+            self._member.records.of[peer].forget_present()
 
     def send(self, news: Report) -> None:
         """Send the news to the members, or the whole record to those that may have missed a report.
 
-        Data nodes get only the health, and from each other without the links, whose number grows with the cluster.
+        Data nodes get only the present, and from each other without the links, whose number grows with the cluster.
         """
         member, network = self._member, self._network
         members, own = member.group.meta.members.everyone(), member.records.of[member.id]
         health = news.health if member.id in members or news.health is None else replace(news.health, links={})
-        usual, brief = _frame(news), _frame(Report(health))
+        usual = _frame(replace(news, findings=None))
+        brief = _frame(Report(health, details=news.details, findings=news.findings))
         before, self._losses = self._losses, {}
         for peer in sorted(network.reporting_peers()):
             if peer not in members:
@@ -101,7 +105,8 @@ class Peers:
             if self._losses[peer] == before.get(peer):
                 network.send(peer, usual)
             else:
-                network.send(peer, _frame(Report(own.health, list(own.events), list(own.samples), own.loads)))
+                whole = Report(own.health, list(own.events), list(own.samples), own.loads, own.details)
+                network.send(peer, _frame(whole))
 
 
 def _frame(report: Report) -> bytes:

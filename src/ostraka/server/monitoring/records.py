@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from math import ceil
@@ -11,8 +11,9 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from ostraka.api.monitoring import ClusterEvent, Event, Health, Load, Sample
+from ostraka.api.monitoring import ClusterEvent, Event, Finding, Health, Load, Sample, Time
 from ostraka.model.ids import NodeId
+from ostraka.server.process.config import Retention
 
 SAMPLE_SECONDS: Final = 5
 MAX_SAMPLES: Final = 3600 // SAMPLE_SECONDS  # For each node.
@@ -20,8 +21,20 @@ MAX_EVENTS: Final = 500  # For each node.
 MAX_LOADS: Final = 256  # Ranges that a node reports: the busiest ones.
 MAX_LISTED_EVENTS: Final = 2000  # For all nodes together.
 MAX_LISTED_SAMPLES: Final = 4000  # For all nodes together. If there are more, neighbours are joined.
+MIN_HOT_RATE: Final = 100  # Reads and writes per second.
+HOT_FACTOR: Final = 5  # A hot range has this many times the mean load of the others.
+CLOCK_READINGS: Final = 10  # The number of reports by which a node's clock is judged.
 
 T = TypeVar("T")
+
+
+class Details(msgspec.Struct, frozen=True):
+    """The part of a node's present state that only other nodes see."""
+
+    clock: Time
+    problems: tuple[Finding, ...]  # Those of `Host.report`.
+    settings: dict[str, str]  # See `shared_settings`.
+    retention: Retention
 
 
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -31,6 +44,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     events: Sequence[Event] = ()
     samples: Sequence[Sample] = ()
     loads: Annotated[Sequence[Load], msgspec.Meta(max_length=MAX_LOADS)] | None = None  # None: unchanged.
+    details: Details | None = None
+    findings: tuple[Finding, ...] | None = None  # From a member to data nodes, which don't hear all other nodes.
 
 
 class NodeRecord:
@@ -41,9 +56,19 @@ class NodeRecord:
         self.events: Final[dict[Event, None]] = {}  # An ordered set, as is `samples`.
         self.samples: Final[dict[Sample, None]] = {}
         self.loads: Sequence[Load] = ()
+        self.details: Details | None = None
+        self.findings: tuple[Finding, ...] | None = None
+        self.clock_offsets: Final[deque[float]] = deque(maxlen=CLOCK_READINGS)  # Its clock minus ours, in seconds.
+
+    def forget_present(self) -> None:
+        self.health, self.details, self.findings, self.loads = None, None, None, ()
+        self.clock_offsets.clear()
 
     def add(self, report: Report) -> None:
         self.health = report.health or self.health
+        self.details = report.details or self.details
+        if report.findings is not None:
+            self.findings = report.findings
         _extend(self.events, report.events, MAX_EVENTS)
         _extend(self.samples, report.samples, MAX_SAMPLES)
         if report.loads is not None:
@@ -87,7 +112,15 @@ class Records:
             if (other := sums.get((load.keyspace, load.key))) is not None:
                 load = replace(load, reads=load.reads + other.reads, writes=load.writes + other.writes)
             sums[load.keyspace, load.key] = load
-        return list(sums.values())
+        totals = defaultdict[str, float](float)
+        for load in sums.values():
+            totals[load.keyspace] += load.reads + load.writes
+        return [replace(load, is_hot=_is_hot(load, totals[load.keyspace])) for load in sums.values()]
+
+
+def _is_hot(load: Load, total: float) -> bool:
+    own = load.reads + load.writes
+    return own >= MIN_HOT_RATE and load.ranges > 1 and own >= HOT_FACTOR * (total - own) / (load.ranges - 1)
 
 
 def _extend(kept: dict[T, None], new: Iterable[T], limit: int) -> None:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Final
 
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Sample
-from ostraka.node.metrics import Histogram
+from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
+from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.rpc.member import Member
 
 UNCOUNTED: Final = (
@@ -35,6 +38,19 @@ class Mean:
         return round((self._total - total) / (self._count - count), 6) if self._count > count else None
 
 
+class P99:
+    """The 99th percentile of the same durations, as the upper bound of its bucket."""
+
+    def __init__(self) -> None:
+        self._counts = [0] * len(BUCKET_BOUNDS)
+
+    def read(self, histograms: Iterable[Histogram]) -> float | None:
+        before, used = self._counts, [each.counts for each in histograms if each.total]
+        self._counts = [*map(sum, zip(*used, strict=True))] or before
+        sums = [*accumulate(new - old for new, old in zip(self._counts, before, strict=True))]
+        return min(BUCKET_BOUNDS[bisect_left(sums, 0.99 * sums[-1])], BUCKET_BOUNDS[-2]) if sums[-1] else None
+
+
 class Threshold:
     """A problem that begins with two values in a row above a limit, and ends with two below it."""
 
@@ -61,13 +77,15 @@ class Threshold:
 class Sampler:
     """Measures one node."""
 
-    def __init__(self, member: Member, lateness: Histogram) -> None:
+    def __init__(self, member: Member, lateness: Histogram, vitals: Vitals) -> None:
         """`lateness`: the delays of the event loop."""
         self.slow_disk: Final = Threshold(MAX_FSYNC_DURATION)
         self.overload: Final = Threshold(MAX_LOOP_DELAY)
         self._member: Final = member
         self._lateness: Final = lateness
-        self._calls = 0
+        self._vitals: Final = vitals
+        self._p99: Final = P99()
+        self._calls, self._cpu = 0, vitals.cpu_seconds()
         self._latency, self._sync, self._delay = Mean(), Mean(), Mean()
 
     def take(self, time: float, seconds: float) -> Sample:
@@ -76,6 +94,8 @@ class Sampler:
         tallies = [tally for path, tally in member.tallies.items() if not path.startswith(UNCOUNTED)]
         timed = [times for each in tallies if each.path not in UNTIMED for times in (each.successes, each.failures)]
         before, self._calls = self._calls, sum(each.started for each in tallies)
+        cpu, self._cpu = self._cpu, self._vitals.cpu_seconds()
+        room = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
         sample = Sample(
             time=round(time, 3),
             requests=round((self._calls - before) / seconds, 1),
@@ -85,6 +105,10 @@ class Sampler:
             size=member.state_size() + host.store.unflushed_size(),
             applied=member.group.applied if member.id in member.group.meta.members.everyone() else 0,
             lag=sum(max(0, group.status().commit - group.applied) for group in host.groups.values()),
+            p99=self._p99.read(timed),
+            cpu=round((self._cpu - cpu) / seconds, 3),
+            memory=self._vitals.memory(),
+            free=min(room, member.disk_headroom),
         )
         name = host.timeline.name(member.id)
         for threshold, value, kind, subject, measured in (

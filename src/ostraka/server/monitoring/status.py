@@ -1,21 +1,39 @@
-"""The present status of all nodes, as far as one node knows it."""
+"""The present status of all nodes, and their problems, as far as one node knows them."""
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from statistics import median_low
+from typing import Final
+
 from msgspec.structs import replace
 
-from ostraka.api.monitoring import Health, NodeStatus
+from ostraka import __version__
+from ostraka.api.findings import KINDS
+from ostraka.api.monitoring import Finding, Health, NodeStatus
+from ostraka.consensus.quorum import faulty
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import DatabaseStatus, ListNodes, NodeState, ReadStatus
+from ostraka.database.commands import DatabaseStatus, ListNodes, Node, NodeState, ReadStatus
+from ostraka.node.placement.findings import problems
+from ostraka.server.monitoring.records import NodeRecord
 from ostraka.server.rpc.member import Member
+from ostraka.text import printable
+
+MAX_CLOCK_SKEW: Final = 2  # Seconds.
+MAX_SHOWN_KEY: Final = 100  # Bytes.
+
+_KIND_OF_KEY: Final = dict.fromkeys(("clone", "fork", "removed", "strangers", "suspension", "tear"), "history")
 
 
 def own_health(member: Member) -> Health:
     """The last reported health of this node, with the present state of its groups."""
     group, status = member.group, member.query(ReadStatus()) or DatabaseStatus(0, 0, 0)
     replicas = [each for each in member.host.groups.values() if each is not group]
+    last = member.records.of[member.id].health or Health()
     return replace(
-        member.records.of[member.id].health or Health(),
+        last,
+        links={f"{each:x}": True for each in sorted(member.host.connected)} | last.links,
         leads=group.leader == member.id,
         has_leader=group.leader != 0,
         term=member.term,
@@ -23,17 +41,34 @@ def own_health(member: Member) -> Health:
         revision=status.revision,
         alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms})),
         is_suspended=member.host.suspension != "",
-        problems=tuple(member.host.problems.values()),
         replicas=len(replicas),
         leaderships=sum(each.role == "leader" for each in replicas),
         max_request_bytes=member.max_request_bytes,
         max_txn_ops=member.max_txn_ops,
         fenced_by=tuple([f"{each:x}" for each in member.fence.confirmed]),
+        version=f"ostraka {__version__}",
+        tolerated_faults=faulty(len(group.meta.members.voters)) if group.byzantine else 0,
+        last_backup=member.host.metrics.last_backup,
     )
 
 
-def node_statuses(member: Member) -> list[NodeStatus]:
-    """The members and then the data nodes, by name."""
+def own_problems(member: Member) -> tuple[Finding, ...]:
+    """The problems of `Host.report`. The first word of a key is the kind."""
+    words = [(key.partition(" ")[0], problem) for key, problem in member.host.problems.items()]
+    return tuple(
+        [
+            Finding(_KIND_OF_KEY.get(word, word), printable(each.what), printable(each.advice), each.outage)
+            for word, each in words
+        ]
+    )
+
+
+def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
+    """The members and then the data nodes, by name. Only root gets the details of findings."""
+    nodes = [each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED]
+    found = [each if each.kind in KINDS else replace(each, kind="other") for each in _findings(member, nodes)]
+    if not for_root:
+        found = [replace(each, what=KINDS[each.kind], advice="log in with the role root for details") for each in found]
     statuses = [
         NodeStatus(
             id=f"{node.id:x}",
@@ -44,8 +79,51 @@ def node_statuses(member: Member) -> list[NodeStatus]:
             votes=node.id in member.group.meta.members.voters,
             health=own_health(member) if node.id == member.id else member.records.of[node.id].health,
             process=node.process,
+            findings=tuple(found) if node.id == member.id else (),
         )
-        for node in member.query(ListNodes()) or ()
-        if node.state is not NodeState.REMOVED
+        for node in nodes
     ]
     return sorted(statuses, key=lambda each: (not each.is_member, not each.name, each.name))
+
+
+def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
+    """The problems that nodes report, and those that only the comparison of their reports shows."""
+    name = member.host.timeline.name
+    records = [(each.name or name(each.id), member.records.of[each.id]) for each in nodes]
+    for node, (where, record) in zip(nodes, records, strict=True):
+        reported = own_problems(member) if node.id == member.id else record.details.problems if record.details else ()
+        yield from [replace(each, where=(where,)) for each in reported]
+    if member.keyspaces is not None and not member.keyspaces.is_member:
+        sources = [each for _, each in records if each.findings is not None]
+        sources.sort(key=lambda each: not (each.health and each.health.has_leader))
+        yield from (sources and sources[0].findings) or ()
+        return
+    if nodes and member.keyspaces is not None and not member.host.suspension:  # A suspended node has no links.
+        yield from problems(member.keyspaces.placer.overview())
+    yield from _different_settings(records)
+    yield from _different_clocks(records)
+    for load in member.records.loads():
+        if load.is_hot:
+            key = repr(load.key[:MAX_SHOWN_KEY].decode(errors="replace")) if load.key else "the first key"
+            what = f"hot range: in the keyspace {load.keyspace}, the range from {key} gets much more load than others"
+            yield Finding("hot_range", what, "split it and move a part with `ostraka keyspace`, or spread the keys")
+
+
+def _different_settings(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Finding]:
+    flags = defaultdict[str, dict[str, list[str]]](dict)  # The names of the nodes, by flag and value.
+    for name, record in records:
+        for flag, value in record.details.settings.items() if record.details else ():
+            flags[flag].setdefault(value, []).append(name)
+    for flag, values in sorted(flags.items()):
+        if len(values) > 1:
+            shown = "; ".join(f"{value} on {', '.join(sorted(names))}" for value, names in sorted(values.items()))
+            yield Finding("settings", f"--{flag} differs: {shown}", "restart the nodes one by one with the same value")
+
+
+def _different_clocks(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Finding]:
+    # A late report makes its sender's clock seem slow, so the highest reading is the best one.
+    offsets = [(name, max(each.clock_offsets, default=0)) for name, each in records if each.details]
+    usual = median_low([offset for _, offset in offsets] or [0])
+    if names := tuple([name for name, offset in offsets if abs(offset - usual) > MAX_CLOCK_SKEW]):
+        advice = "synchronize all clocks with NTP; the data are safe, but times in logs are misleading"
+        yield Finding("clock", f"its clock differs from the others by over {MAX_CLOCK_SKEW} s", advice, where=names)

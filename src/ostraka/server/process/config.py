@@ -139,6 +139,11 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.join) or self.process > 1
 
     @property
+    def inherits_retention(self) -> bool:
+        """True for a data node without --auto-compaction-retention: it compacts as the members do."""
+        return self.is_data_node and self.retention.only_when_full
+
+    @property
     def directories(self) -> tuple[Path, ...]:
         """The directories of data and log, or the one that has both."""
         return (self.data_dir,) if self.wal_dir in (None, self.data_dir) else (self.data_dir, self.wal_dir)

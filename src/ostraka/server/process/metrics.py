@@ -6,7 +6,7 @@ Each scrape reads the plain counters of the other modules.
 from __future__ import annotations
 
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Final
@@ -16,11 +16,13 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from ostraka import __version__
+from ostraka.api.findings import KINDS, find
 from ostraka.api.services import METHODS
 from ostraka.consensus.quorum import faulty
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.database.lease import CountLeases, LeaseCounts
+from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.metrics import (
     DEFRAGMENTATION_BOUNDS,
@@ -31,6 +33,7 @@ from ostraka.node.metrics import (
     Histogram,
 )
 from ostraka.node.placement.findings import NODE_STATES, missing_replicas, state_of
+from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.rpc.member import Member
@@ -78,6 +81,7 @@ class NodeCollector(Collector):
         yield from self._watches()
         yield from self._buckets()
         yield from self._placement()
+        yield from self._findings()
         yield from self._disk()
         yield from self._network()
         yield from self._calls()
@@ -183,6 +187,20 @@ class NodeCollector(Collector):
         missing = sum(missing_replicas(overview).values())
         yield _gauge("ostraka_replicas_missing", "Replicas that are incomplete, or don't answer.", missing)
         yield _gauge("ostraka_groups_moving", "Groups whose replicas change.", sum(each.is_changing for each in placed))
+
+    def _findings(self) -> Iterator[Metric]:
+        member, levels = self.member, ("warning", "outage")
+        if member.failed:
+            return
+        found = Counter((each.kind, levels[each.outage]) for each in find(node_statuses(member, for_root=True)))
+        counts = [([kind, level], found[kind, level]) for kind in KINDS for level in levels]
+        yield _labelled(GaugeMetricFamily, "ostraka_findings", "Problems of the cluster.", ["kind", "level"], counts)
+        yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
+        ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]
+        yield _labelled(GaugeMetricFamily, "ostraka_certificate_end_seconds", "Time of expiry.", ["flag"], ends)
+        if (mirror := member.query(ReadMirror())) is not None and mirror.phase in CLOSED and mirror.complete_at:
+            lag = max(time.time() - mirror.complete_at / 1000, 0)
+            yield _gauge("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.", lag)
 
     def _leases(self) -> Iterator[Metric]:
         counts: LeaseCounts | None = None if self.member.failed else self.member.query(CountLeases())

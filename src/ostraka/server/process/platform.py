@@ -25,11 +25,18 @@ from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process import bootstrap
 from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.loop_clock import LoopClock
-from ostraka.server.process.resources import background_threads, block_cache_bytes, raise_file_limit, reserved_files
+from ostraka.server.process.resources import (
+    background_threads,
+    block_cache_bytes,
+    raise_file_limit,
+    reserved_files,
+    resident_bytes,
+)
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.backup_process import start_export
@@ -80,6 +87,7 @@ class ServerPlatform(Platform):
         self.scale = min(map(disk_space.volume_scale, config.directories))
         self.flush_policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
         self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
+        self.vitals = Vitals(time.process_time, resident_bytes, min(map(disk_space.volume_bytes, config.directories)))
         self.event_file = EventFile(config.data_dir, self.data_disk.run_later)
         self.start_backup = partial(start_export, self._table)
         thread = PasswordThread(loop.call_soon_threadsafe)

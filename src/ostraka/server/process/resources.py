@@ -19,21 +19,27 @@ RESERVED_FILES: Final = 640  # Open files for the table (512 at most), the log a
 
 def block_cache_bytes(cgroup: Path = CGROUP) -> int:
     """A sixteenth of the container's memory limit. Without a limit, the memory may belong to other programs."""
-    limit = _read_limit(cgroup / "memory.max")
+    limit = _read_numbers(cgroup / "memory.max")
     return min(max(limit[0] // 16, MIN_CACHE_BYTES), MAX_CACHE_BYTES) if limit else DEFAULT_CACHE_BYTES
 
 
 def background_threads(cgroup: Path = CGROUP) -> int:
     """Half of the cores that this process may use."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    if limit := _read_limit(cgroup / "cpu.max"):
+    if limit := _read_numbers(cgroup / "cpu.max"):
         quota, period = limit
         cores = min(cores, quota // period)
     return min(max(cores // 2, MIN_THREADS), MAX_THREADS)
 
 
-def _read_limit(path: Path) -> list[int]:
-    """The numbers in a file of a cgroup. Empty if the file is missing, or says `max`."""
+def resident_bytes() -> int | None:
+    """The memory of this process. None on other systems than Linux."""
+    pages = _read_numbers(Path("/proc/self/statm"))
+    return pages[1] * resource.getpagesize() if pages else None
+
+
+def _read_numbers(path: Path) -> list[int]:
+    """The numbers in a file of the kernel. Empty if the file is missing, or says `max`."""
     try:
         return [int(word) for word in path.read_text().split()]
     except (OSError, ValueError):

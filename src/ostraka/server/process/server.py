@@ -107,6 +107,7 @@ class Server:
         self.ports = ports = Ports(config, has_processes, self._closers)
         self._client_credentials = bootstrap.load_client_credentials(config)
         credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
+        platform.vitals.credentials = [*filter(None, (self._client_credentials, credentials))]
         identity, birth = bootstrap.load_or_create_identity(config, platform.disk, platform.secrets, joined, keys)
         store = platform.open_store(identity, birth)
         self._network = network = TcpNetwork(
@@ -132,13 +133,16 @@ class Server:
         if config.process == 1 and has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
 
-            self._processes = Processes(self.member, config, self._make_dashboard)
+            self._processes = Processes(self.member, network, config, self._make_dashboard)
+            self.listener.probes.checks["livez"]["processes"] = self._processes.liveness
+            self.listener.probes.checks["readyz"]["processes"] = self._processes.readiness
+            self.listener.probes.paths += ["/livez/processes", "/readyz/processes"]
 
     def _make_http1(self, activity: Activity) -> Http1Server:
         """Load the HTTP/1.1 server with its pages. The listener calls this in a thread: see `Listener.load_http1`."""
         from ostraka.server.connections.browsers import BrowserRules
         from ostraka.server.connections.http import Http1Server, HttpPages
-        from ostraka.server.data_nodes.process_metrics import metrics_of
+        from ostraka.server.data_nodes.process_pages import metrics_of
         from ostraka.server.process.metrics import metrics_registry
 
         config, member, router = self.config, self.member, self.node.router
@@ -163,7 +167,7 @@ class Server:
         )
         if self._processes is not None:
             self._processes.start()
-        self.systemd.start_watchdog()
+        self.systemd.start_watchdog(lambda: not (self._processes and self._processes.hung))
         self.loop.call_later(UNREADY_LOG_INTERVAL, self._log_why_unready)
         reason = await self.outcome
         self.node.monitor.report_stop(reason)

@@ -10,7 +10,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 log = logging.getLogger("ostraka.server")
@@ -25,13 +25,14 @@ class SystemdNotifier:
         asked_process = environment.get("WATCHDOG_PID", "")
         is_asked = self._address and asked_process in ("", str(os.getpid()))
         timeout = int(environment.get("WATCHDOG_USEC", "0")) / 1e6 if is_asked else 0.0
-        self._watchdog_interval: Final = timeout / 2  # Seconds. systemd recommends half of its timeout.
+        self._watchdog_interval: Final = timeout / 3  # Seconds. One report may be left out.
 
-    def start_watchdog(self) -> None:
+    def start_watchdog(self, is_well: Callable[[], bool] = lambda: True) -> None:
         """Report regularly that the event loop still runs. systemd restarts a process that has stopped doing so."""
         if self._watchdog_interval:
-            self.send("WATCHDOG=1")
-            asyncio.get_running_loop().call_later(self._watchdog_interval, self.start_watchdog)
+            if is_well():
+                self.send("WATCHDOG=1")
+            asyncio.get_running_loop().call_later(self._watchdog_interval, self.start_watchdog, is_well)
 
     def sleep(self, seconds: float) -> None:
         """Sleep for a short time without an event loop, and report that this process still runs."""

@@ -25,10 +25,15 @@ class Monitoring:
 
     def register(self, methods: Methods) -> None:
         records = self.member.records
-        methods.unary(NODES, partial(_answer, partial(node_statuses, self.member)), ServedBy.ALL)
+        methods.unary(NODES, self.nodes, ServedBy.ALL)
         methods.unary(EVENTS, partial(_answer, records.events), ServedBy.ALL)
         methods.unary(SAMPLES, partial(_answer, records.samples), ServedBy.ALL)
         methods.unary(LOADS, partial(_answer, records.loads), ServedBy.ALL)
+
+    def nodes(self, rpc: Rpc, ask: Any) -> Result:
+        access = self.member.access
+        for_root = not access.enabled or access.root_refusal(rpc.call) is None
+        return _answer(partial(node_statuses, self.member, for_root), rpc, ask)
 
 
 def _answer(read: Callable[[], object], rpc: Rpc, ask: Any) -> Result:

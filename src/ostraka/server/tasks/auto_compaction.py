@@ -19,6 +19,7 @@ from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
+from ostraka.node.clock import Timer
 from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
 
@@ -55,27 +56,45 @@ class Revisions:
 class AutoCompaction:
     """Compacts the histories that this member leads."""
 
-    def __init__(self, member: Member, retention: Retention) -> None:
+    def __init__(self, member: Member, retention: Retention, inherits: bool = False) -> None:
+        """`inherits`: take the retention of the members, whenever they agree on one."""
         self._member: Final = member
-        self._retention: Final = retention
-        by_age = max(MIN_AGE_INTERVAL, min(retention.age // 10, MAX_AGE_INTERVAL))
-        self._interval: Final[Duration] = by_age if retention.age else REVISION_MODE_INTERVAL
+        self._inherits: Final = inherits
+        self._retention = retention
+        self._timer: Timer | None = None
         self._revisions: Final = Revisions(retention)
         self._of_keyspaces: Final[dict[int, Revisions]] = {}  # By the keyspaces' ledgers.
         self._proposal_pending = False
 
     def start(self) -> None:
         """Start the regular checks. They end with the host."""
-        if self._retention.age or self._retention.revisions:
+        self._check()
+        if self._inherits:
+            self._follow_members()
+
+    def _follow_members(self) -> None:
+        member = self._member
+        if member.host.stopped:
+            return
+        member.host.clock.call_at(member.host.clock.now() + MIN_AGE_INTERVAL, self._follow_members)
+        reports = [member.records.of[each].details for each in member.group.meta.members.voters]
+        retentions = {each.retention for each in reports if each is not None}
+        if len(retentions) == 1 and self._retention not in retentions:
+            [self._retention] = retentions
+            self._of_keyspaces.clear()
+            if self._timer is not None:
+                self._timer.cancel()
             self._check()
 
     def _check(self) -> None:
         member = self._member
         status: DatabaseStatus | None = None if member.host.stopped else member.query(ReadStatus())
-        if status is None:
+        age = self._retention.age
+        if status is None or not (age or self._retention.revisions):
             return
         now = member.host.clock.now()
-        member.host.clock.call_at(now + self._interval, self._check)
+        interval = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
+        self._timer = member.host.clock.call_at(now + interval, self._check)
         self._compact_keyspaces(status, now)
         revision = self._revisions.compactable(status.revision, now)
         needs_consent = member.group.byzantine and status.cluster_version >= VERSION_13

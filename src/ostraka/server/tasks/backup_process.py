@@ -92,6 +92,7 @@ class BackupProcess(asyncio.SubprocessProtocol):
         """The process has ended, and all its output was read."""
         assert self._process is not None
         code = self._process.get_returncode()
+        self._process.close()
         if not self._stopped:
             self._stopped = True
             reason = self._errors.decode(errors="replace").strip() or f"its process ended with code {code}"

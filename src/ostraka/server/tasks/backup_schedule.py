@@ -10,6 +10,7 @@ from typing import Final
 from ostraka.database.mirror.actions import Phase, ReadMirror
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.node.host_core import Problem
 from ostraka.server.rpc.member import Member
 
 MAX_RETRY_INTERVAL: Final[Duration] = 600 * SECOND
@@ -77,6 +78,8 @@ class BackupSchedule:
     def _ended(self, pause: Duration, has_failed: bool) -> None:
         if has_failed:
             pause = min(pause, self._interval // 10, MAX_RETRY_INTERVAL)
+        advice = "read the reason in its log; until that is solved, run `ostraka backup save`"
+        self._member.host.report("backup_failed", Problem("its regular backup fails", advice) if has_failed else None)
         clock = self._member.host.clock
         clock.call_at(clock.now() + pause, self.start)
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
+from typing import Any
+
+import msgspec
 
 from ostraka.cli.connection import http_context, open_client
+from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
-from ostraka.client.diagnosis import Access, ask, diagnose, network_findings, placement_findings, speed_findings
-from ostraka.client.topology import list_nodes
-from ostraka.errors import OstrakaError
+from ostraka.client.diagnosis import Access, diagnose
 from ostraka.text import printable
 
 
@@ -19,21 +20,24 @@ def doctor(arguments: Sequence[str]) -> int:
         "doctor", "Find problems of the endpoints and of their cluster. Prints the cause and the next step for each."
     )
     options = parser.parse_args(arguments)
-    access = Access(
-        lambda endpoint: ask(open_client(options, [endpoint])), lambda: http_context(options), options.timeout
-    )
-    examined, findings = diagnose(options.endpoints, access)
-    if examined:
-        with open_client(options, [examined[0].endpoint]) as client:
-            findings = network_findings(lambda: list_nodes(client), access) + findings + placement_findings(client)
-            with suppress(OstrakaError):  # etcd and earlier releases send no reports.
-                findings += speed_findings(list_nodes(client))
-    for each in examined:
-        state = "leads" if each.status.leader == each.status.header.member_id else "follows"
-        state = state if each.status.leader else "has no leader"
-        print(printable(f"{each.endpoint}: member {each.status.header.member_id:x}, {each.status.version}, {state}"))
-    for finding in findings:
-        print(*map(printable, (f"{finding.where}: {finding.what}", f"    {finding.do}")), sep="\n")
+    access = Access(lambda: http_context(options), options.timeout)
+    statuses, findings = diagnose(options.endpoints, lambda endpoint: open_client(options, [endpoint]), access)
+    endpoints = [_describe(*each) for each in statuses.items()]
+    rows = [
+        ("outage" if each.outage else "warning", each.kind, ", ".join(each.where) or "cluster", each.what, each.advice)
+        for each in findings
+    ]
+    lines = ["{endpoint}: node {id}, {version}, {state}".format(**each) for each in endpoints]
+    for _, _, where, what, advice in rows:
+        lines += [f"{where}: {what}", f"    {advice}"]
     if not findings:
-        print("nothing is wrong")
+        lines.append("nothing is wrong")
+    document = {"healthy": not findings, "endpoints": endpoints, "findings": msgspec.to_builtins(findings)}
+    print_as(options.output, [*map(printable, lines)], ("level", "kind", "where", "what", "advice"), rows, document)
     return NOT_DONE if findings else DONE
+
+
+def _describe(endpoint: str, status: Any) -> dict[str, str]:
+    member = status.header.member_id
+    state = "has no leader" if not status.leader else "leads" if status.leader == member else "follows"
+    return {"endpoint": endpoint, "id": f"{member:x}", "version": status.version, "state": state}

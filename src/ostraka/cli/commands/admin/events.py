@@ -13,7 +13,7 @@ from ostraka.api.monitoring import EVENTS, ClusterEvent
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, command_parser, print_error
-from ostraka.client.topology import list_nodes
+from ostraka.client.diagnosis import list_nodes
 from ostraka.errors import OstrakaError
 from ostraka.text import printable
 

@@ -42,7 +42,7 @@ def nodes(arguments: Sequence[str]) -> int:
 
 def drain(arguments: Sequence[str]) -> int:
     """Run `ostraka node drain NODE`. Returns the exit code."""
-    parser = _parser("drain", "Move all replicas of keyspaces and buckets away from a node. It gets no new ones.")
+    parser = _parser("drain", "Move all replicas away from a node and its further processes. They get no new ones.")
     parser.add_argument("--cancel", action="store_true", help="let the node take replicas again")
     parser.add_argument("--no-wait", action="store_true", help="return as soon as the draining has begun")
     options = parser.parse_args(arguments)
@@ -98,8 +98,9 @@ def _wait_until_drained(client: Client, node: int, options: argparse.Namespace) 
             ) from error
         if any(each.id == node and not each.draining for each in reply.nodes):
             raise Refused("another command has canceled the draining")
-        sizes = [each.bytes for each in reply.groups if node in each.nodes]
-        buckets = " and buckets" if any(each.id == node and each.stores_buckets for each in reply.nodes) else ""
+        server = {each.id: each for each in reply.nodes if node in (each.id, each.machine)}
+        sizes = [each.bytes for each in reply.groups if not {node, *server}.isdisjoint(each.nodes)]
+        buckets = " and buckets" if any(each.stores_buckets for each in server.values()) else ""
         if not sizes and not buckets:
             return
         lines = [f"replicas left: {len(sizes)} ({decimal(sum(sizes))}){buckets}", *_findings(reply)]
@@ -107,7 +108,7 @@ def _wait_until_drained(client: Client, node: int, options: argparse.Namespace) 
             if line not in shown and not options.output:
                 print(printable(line), flush=True)
         shown = lines
-        obstacle = next((each.obstacle for each in reply.nodes if each.id == node), "")
+        obstacle = next((each.obstacle for each in server.values() if each.obstacle), "")
         if not obstacle:
             unblocked_at = time.monotonic()
         elif time.monotonic() - unblocked_at >= OBSTACLE_TIMEOUT:
@@ -133,7 +134,7 @@ def _moves(reply: Any) -> Iterator[str]:
 
 
 def _findings(reply: Any) -> list[str]:
-    return [f"{each.what}: {each.advice}" for each in reply.findings]
+    return [": ".join(filter(None, (", ".join(each.where), each.what, each.advice))) for each in reply.findings]
 
 
 def _node_row(node: Any) -> Sequence[object]:

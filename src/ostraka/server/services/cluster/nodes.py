@@ -6,7 +6,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
+from msgspec.structs import asdict
+
 from ostraka.api import etcd
+from ostraka.api.findings import find
 from ostraka.database.cluster import lineage, nodes
 from ostraka.database.cluster.placement import replica_counts
 from ostraka.database.commands import (
@@ -20,10 +23,10 @@ from ostraka.database.commands import (
 )
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import Placements, ReplicaState
-from ostraka.node.host_core import Problem
-from ostraka.node.placement.findings import missing_replicas, problems, state_of, stuck_nodes
+from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
+from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root
 from ostraka.server.rpc.member import Member, ServedBy
@@ -47,7 +50,7 @@ class NodesService:
         methods.unary(f"{_SERVICE}/Remove", self.remove)
 
     def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """List the nodes, the placed groups, and their problems."""
+        """List the nodes, the placed groups, and all findings."""
         if ask.linearizable:
             yield from read_index_for_root(rpc)
         overview = overview_of(self.member)
@@ -55,22 +58,16 @@ class NodesService:
         response = etcd.NodeListResponse(
             nodes=_nodes(overview, Counter(each.leader for each in groups)),
             groups=groups,
-            findings=[each._asdict() for each in self._problems(overview)],
+            findings=map(asdict, find(node_statuses(self.member, for_root=True))),
         )
         return self.member.packer.header(0) + bytes(response.SerializeToString())
-
-    def _problems(self, overview: Overview) -> Iterator[Problem]:
-        """The problems that nodes report, and those of the placement, unless they only follow from a suspension."""
-        member = self.member
-        others = [member.records.of[node].health for node in overview.nodes if node != member.id]
-        reported = [Problem(*each) for health in others if health is not None for each in health.problems]
-        yield from dict.fromkeys([*member.host.problems.values(), *reported])
-        if not member.host.suspension:
-            yield from problems(overview)
 
     def drain(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Begin or cancel the draining of a node."""
         node = yield from self._find(rpc, ask.node)
+        first = overview_of(self.member).nodes.get(node.machine)
+        if ask.cancel and node.machine != node.id and first is not None and first.is_draining:
+            return refusal(f"its whole server drains: cancel the draining of {first.name}")
         return (yield from self._set_state(node, NodeState.ACTIVE if ask.cancel else NodeState.DRAINING))
 
     def remove(self, rpc: Rpc, ask: Any) -> Steps[Result]:
@@ -107,7 +104,7 @@ class NodesService:
             reason := _drain_objection(overview, node) or _ring_objection(overview, node)
         ):
             return refusal(reason)
-        active = sum(not view.is_draining for view in overview.nodes.values())
+        active = sum(each.state is NodeState.ACTIVE for each in self.member.read(ListNodes()))
         done = yield Propose(SetNodeState(node.id, state, active))
         if done == nodes.FEWER_ACTIVE:
             return (yield from self._set_state(node, state))
@@ -143,18 +140,19 @@ def _can_go(overview: Overview, node: Node) -> bool:
 
 
 def _drain_objection(overview: Overview, node: Node) -> str:
-    """The reason why this node could not give all its replicas away, or ""."""
-    others = [view for view in overview.nodes.values() if view.takes_replicas and view.node.id != node.id]
+    """The reason why this node and its further processes could not give all their replicas away, or ""."""
+    leaving = {node.id, *[each for each, view in overview.nodes.items() if view.node.machine == node.id]}
+    others = [view for view in overview.nodes.values() if view.takes_replicas and view.node.id not in leaving]
     machines = len({view.node.machine for view in others})
     for keyspace in overview.placed_keyspaces:
         wanted = overview.placements.keyspaces[keyspace.number].replicas
         for each in [overview.placements.groups[group] for group in keyspace.groups]:
-            if node.id in each.nodes and not overview.may_have_quorum(each):
+            if leaving.intersection(each.nodes) and not overview.may_have_quorum(each):
                 return (
                     f"group {each.group} of the keyspace {keyspace.name} has no quorum, so it can't move: start "
                     f"{overview.names(each.nodes)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
                 )
-            if node.id in each.target and machines < min(wanted, len(each.target)):
+            if leaving.intersection(each.target) and machines < min(wanted, len(each.target)):
                 return (
                     f"too few machines would be left for the replicas of the keyspace {keyspace.name}: first add a "
                     f"node, or lower their number with `ostraka keyspace update {keyspace.name} --replicas N`"

@@ -1,4 +1,4 @@
-"""The metrics behind a shared port. Any process may accept the request, but a series must always come from the same."""
+"""The HTTP pages of a server's other processes. Any process may accept a request at the shared port."""
 
 from __future__ import annotations
 
@@ -17,6 +17,11 @@ async def metrics_of(member: Member, network: TcpNetwork, config: ServerConfig, 
     """The metrics of the process with this number; None if that is this one. Raises OSError."""
     if process == str(config.process):
         return None
+    return await fetch_page(member, network, process, f"/metrics?process={process}")
+
+
+async def fetch_page(member: Member, network: TcpNetwork, process: str, path: str) -> bytes:
+    """A page of the process with this number. Raises OSError unless its status is 200."""
     nodes = {each.id: each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED}
     machine = nodes[member.id].machine if member.id in nodes else 0
     numbered = {str(each.process): each.id for each in nodes.values() if each.machine == machine}
@@ -26,10 +31,10 @@ async def metrics_of(member: Member, network: TcpNetwork, config: ServerConfig, 
     reader = asyncio.StreamReader()
     transport = await network.open_for_client(numbered[process], "", "", asyncio.StreamReaderProtocol(reader))
     try:
-        transport.write(b"GET /metrics?process=%b HTTP/1.0\r\n\r\n" % process.encode())
+        transport.write(f"GET {path} HTTP/1.0\r\n\r\n".encode())
         head, _, body = (await asyncio.wait_for(reader.read(), TIMEOUT)).partition(b"\r\n\r\n")
     finally:
         transport.abort()
     if not head.startswith(b"HTTP/1.1 200"):
-        raise OSError(f"process {process} does not serve its metrics now")
+        raise OSError(f"process {process} does not serve {path} now")
     return body

@@ -1,10 +1,11 @@
-"""The dashboard names partitions, and reports an outage only if writes fail."""
+"""The findings name partitions, and are an outage only if requests fail."""
 
 import pytest
+from msgspec.structs import replace
 
+from ostraka.api.findings import find
 from ostraka.api.monitoring import Health, NodeStatus
-from ostraka.client.topology import SETTLING_TIME, network_problem, read_health
-from ostraka.dashboard.problems import Problems
+from ostraka.client.diagnosis import read_health
 
 
 def cluster(names, *sides, led=""):
@@ -17,12 +18,11 @@ def cluster(names, *sides, led=""):
     return nodes
 
 
-def found(nodes, byzantine=False, after=SETTLING_TIME):
-    """The texts of the outages, and those of the warnings."""
-    problems, unanswered = Problems(byzantine), [each.id for each in nodes if each.name and not each.health]
-    problems.find(nodes, unanswered, 0)
-    findings = problems.find(nodes, unanswered, after)
-    return ["\n".join(f"{each.where}: {each.what}" for each in findings if each.is_outage == kind) for kind in (1, 0)]
+def found(nodes, **health):
+    """The texts of the outages, and those of the warnings. `health`: further fields for all nodes."""
+    findings = find([replace(each, health=each.health and replace(each.health, **health)) for each in nodes])
+    texts = [(each.outage, f"{', '.join(each.where)}: {each.what}") for each in findings]
+    return ["\n".join(text for outage, text in texts if outage == kind) for kind in (True, False)]
 
 
 def test_one_dead_member_and_one_that_is_cut_off():
@@ -36,18 +36,21 @@ def test_a_partition_with_a_majority_is_a_warning():
 
 
 def test_a_dead_member_is_no_partition():
-    assert not network_problem(cluster("abc", "ab"))
+    assert found(cluster("abc", "ab", led="ab")) == ["", "c: down, or unreachable"]
 
 
 def test_a_link_that_fails_in_one_direction_is_named():
     nodes = cluster("abc", "abc")
     nodes[0].health.links["c"] = False
-    assert network_problem(nodes).endswith("no link between a and c")
+    assert found(nodes)[1].endswith("no link between a and c")
+    assert not found(nodes, has_new_links=True)[1], "the other reports may be a second older"
 
 
-@pytest.mark.parametrize("byzantine", [False, True])
-def test_a_learner_that_has_not_started_is_not_needed(byzantine):
-    outages, warnings = found([*cluster("abc", "ab", led="ab"), NodeStatus("d", "", votes=False)], byzantine)
+@pytest.mark.parametrize("faults", [0, 1])
+def test_a_learner_that_has_not_started_is_not_needed(faults):
+    outages, warnings = found(
+        [*cluster("abce", "abc", led="abc"), NodeStatus("d", "", votes=False)], tolerated_faults=faults
+    )
     assert not outages and "has not started" in warnings
 
 
@@ -58,14 +61,14 @@ def test_late_members_that_others_hear_are_no_problem():
 
 
 def test_a_short_election_is_no_outage():
-    assert found(cluster("abc", "abc"), after=SETTLING_TIME / 2) == ["", ""]
+    assert found(cluster("abc", "abc"), had_leader=True) == ["", ""]
     assert "no leader" in found(cluster("abc", "abc"))[0]
 
 
-@pytest.mark.parametrize("sides", [["abcd"], ["abcd", "efg"]])
-def test_pbft_needs_more_than_a_majority(sides):
+@pytest.mark.parametrize(("sides", "text"), [(["abcd"], "5 are needed"), (["abcd", "efg"], "5 of 7")])
+def test_pbft_needs_more_than_a_majority(sides, text):
     nodes = cluster("abcdefg", *sides, led="abcdefg")
-    assert "5 of 7" in found(nodes, byzantine=True)[0] and not found(nodes)[0]
+    assert text in found(nodes, tolerated_faults=2)[0] and not found(nodes)[0]
 
 
 def test_the_metrics_of_another_node_are_not_taken():
@@ -76,7 +79,10 @@ def test_the_metrics_of_another_node_are_not_taken():
 
 @pytest.mark.parametrize(("sides", "is_one_down"), [("abc", False), ("ab", True)])
 def test_members_that_are_only_cut_off_need_no_start(sides, is_one_down):
-    problems, nodes = Problems(False), cluster("abc", *sides)
-    problems.find(nodes, "c", 0)
-    outage = problems.find(nodes, "c", SETTLING_TIME)[0]
-    assert outage.is_outage and ("start" in outage.do) == is_one_down
+    outage = find(cluster("abc", *sides))[0]
+    assert outage.outage and ("start" in outage.advice) == is_one_down
+
+
+def test_equal_problems_of_nodes_are_one_finding():
+    warnings = found(cluster("ab", "ab", led="ab"), has_slow_disk=True, is_overloaded=True)[1].splitlines()
+    assert [each.split(": ")[:2] for each in warnings] == [["a, b", "slow disk"], ["a, b", "overload"]]

@@ -1,0 +1,79 @@
+# Alerts for the findings of docs/findings.md. Add this file to `rule_files` of Prometheus, or use it as the `spec` of a
+# PrometheusRule. Scrape all nodes of a cluster in one job, and give each cluster its own job or namespace.
+groups:
+  - name: ostraka
+    rules:
+      # A member that is cut off sees an outage while the others work. Therefore half of the nodes must see it.
+      - alert: OstrakaOutage
+        expr: quantile by (namespace, job, kind) (0.5, ostraka_findings{level="outage"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests fail: {{ $labels.kind }}."
+          description: &doctor Run `ostraka doctor` for the cause and the next step.
+
+      - alert: OstrakaBackupFails
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="backup_failed"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The last regular backup has failed.
+          description: *doctor
+
+      - alert: OstrakaBackupOverdue
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="backup_overdue"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: There is no recent regular backup.
+          description: *doctor
+
+      - alert: OstrakaRestoreIncomplete
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="restore"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The restore of a backup is incomplete.
+          description: *doctor
+
+      - alert: OstrakaCertificateEnds
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="certificate"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate ends soon, or has ended.
+          description: *doctor
+
+      - alert: OstrakaSpaceLow
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="space"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A disk or quota is nearly full.
+          description: *doctor
+
+      - alert: OstrakaMirrorLags
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="mirror"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The mirror lags behind its source, or has stopped.
+          description: *doctor
+
+      - alert: OstrakaWarning
+        expr: >
+          max by (namespace, job, kind)
+          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|mirror"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has a problem: {{ $labels.kind }}."
+          description: *doctor
+
+      - alert: OstrakaUnreachable
+        expr: max by (namespace, job) (up) == 0 and on (namespace, job) last_over_time(ostraka_version[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No node of the cluster answers Prometheus.
+          description: *doctor

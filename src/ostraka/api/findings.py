@@ -1,0 +1,171 @@
+"""The findings of a cluster. `ostraka doctor`, `ostraka nodes`, the dashboard and the metrics all show those of `find`.
+
+An outage needs evidence that requests fail. A node that is late, or that does not vote, is at most a warning.
+(docs/decisions/0048-one-list-of-findings.md)
+
+Evidence: tests/server/test_findings.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka.api.monitoring import MAX_FSYNC_DURATION, Finding, NodeStatus
+
+KINDS: Final = {
+    "leader": "members have no leader",
+    "down": "a node does not answer",
+    "partition": "running nodes don't reach each other",
+    "alarm": "an alarm is active",
+    "slow_disk": "a disk is slow",
+    "overload": "a node is overloaded",
+    "lag": "a node lags behind",
+    "version": "the nodes run different releases",
+    "settings": "the nodes have different settings",
+    "clock": "the clocks differ",
+    "space": "a disk or quota is nearly full",
+    "certificate": "a certificate ends soon, or has ended",
+    "backup_failed": "the last regular backup has failed",
+    "backup_overdue": "a regular backup is overdue",
+    "restore": "a restore is incomplete",
+    "mirror": "this mirror lags behind, or has stopped",
+    "quorum": "a keyspace has no quorum",
+    "lost": "a keyspace has lost too many replicas",
+    "replicas": "replicas are missing",
+    "placement": "replicas can't be placed as they should be",
+    "hot_range": "a range gets much more load than the others",
+    "buckets": "the copies of buckets are not in step",
+    "history": "the nodes disagree on the cluster's history",
+    "corruption": "the data of replicas differ",
+    "faulty": "a member has broken the protocol",
+    "other": "there is a problem",
+}
+"""The kinds of findings. Each has a text without names of keyspaces, keys and files, for users other than root."""
+
+MAX_LAG: Final = 5000  # Unapplied log entries. A replica that lags further behind may need a snapshot.
+MAX_NAMED_LINKS: Final = 8
+SETTLING_TIME: Final = 3  # Seconds for an election, or for which the reports of two nodes may disagree.
+
+_FOR_NO_LEADER: Final = "start the missing members, and check that the members reach one another at their peer URLs"
+_FOR_PARTITION: Final = "check the firewalls, routes and certificates between their peer URLs"
+_ALARMS: Final = {
+    "NOSPACE": (
+        "the disk of a member is full, so puts are refused",
+        "free disk space: delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files",
+    ),
+    "CORRUPT": (
+        "the data of members differ, or `ostraka mirror switch` has stopped this cluster, so all writes are refused",
+        "after a switch, keep the alarm, and follow `ostraka mirror status` at the new cluster. Otherwise "
+        "remove the member with the wrong data, run `etcdctl alarm disarm`, and add the member again",
+    ),
+}
+
+
+def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
+    """All findings, outages first. Equal findings of several nodes are one."""
+    heard = {peer for each in nodes if each.health for peer, works in each.health.links.items() if works}
+    running = [each for each in nodes if each.health or each.id in heard]
+    down = [each for each in nodes if not each.health and each.id not in heard]
+    reported = [finding for each in nodes for finding in each.findings]
+    if not down:  # A group only seems to lack its quorum if its nodes run, and are cut off from the answering one.
+        reported = [replace(each, outage=False) if each.kind == "quorum" else each for each in reported]
+    places: dict[Finding, set[str]] = {}
+    for each in (*_leader(nodes, running), *_network(running), *map(_down, down), *reported, *of_health(nodes)):
+        places.setdefault(replace(each, where=()), set()).update(each.where)
+    found = [replace(each, where=tuple(sorted(where))) for each, where in places.items()]
+    return sorted(found, key=lambda each: not each.outage)
+
+
+def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """The findings that don't depend on the links."""
+    known = [((each.name or each.id,), each.health) for each in nodes if each.health]
+    for where, health in known:
+        yield from [Finding("alarm", *_ALARMS[each], outage=True) for each in health.alarms if each in _ALARMS]
+        if health.has_slow_disk:
+            what = f"slow disk: its syncs take over {1000 * MAX_FSYNC_DURATION:.0f} ms"
+            advice = "put --data-dir on an SSD that no other program uses; until then, increase --heartbeat-interval"
+            yield Finding("slow_disk", what, advice, where=where)
+        if health.is_overloaded:
+            advice = "give it its own processor core, or reduce the load"
+            yield Finding("overload", "overload: its event loop is late", advice, where=where)
+        if health.sample and health.sample.lag > MAX_LAG:
+            advice = "reduce the load, or use a faster disk or processor"
+            yield Finding("lag", f"it lags behind by over {MAX_LAG} log entries", advice, where=where)
+    versions = sorted({health.version or "an earlier release" for _, health in known})
+    if versions[1:]:
+        yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
+
+
+def _down(node: NodeStatus) -> Finding:
+    if not node.name:
+        what = "this member was added, and has not started yet"
+        return Finding("down", what, "start it, or remove it", where=(node.id,))
+    advice = "check the process, its machine and the network; if its disk is lost, remove the node, and add a new one"
+    return Finding("down", "down, or unreachable", advice, where=(node.name,))
+
+
+def _leader(nodes: Sequence[NodeStatus], running: Sequence[NodeStatus]) -> Iterator[Finding]:
+    voters, left = sum(each.votes for each in nodes), [each for each in running if each.votes]
+    advice = _FOR_PARTITION if len(left) == voters else _FOR_NO_LEADER
+    if reason := _why_writes_wait(voters, left):
+        yield Finding("leader", f"writes wait: {reason}", advice, outage=True)
+    elif alone := tuple([each.name or each.id for each in running if each.is_member and _lacks_leader(each)]):
+        yield Finding("leader", "it knows no leader, so clients must use other members", advice, where=alone)
+
+
+def _lacks_leader(node: NodeStatus) -> bool:
+    return node.health is not None and not (node.health.has_leader or node.health.had_leader)
+
+
+def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
+    faults = max([each.health.tolerated_faults for each in left if each.health], default=0)
+    faults = min(faults, (voters - 1) // 3)  # A faulty member may report any number.
+    quorum, is_led = (voters + faults) // 2 + 1, not all(map(_lacks_leader, left))
+    if not voters or (is_led and not faults):  # Only with PBFT, a leader stays without a quorum.
+        return ""
+    if len(left) < quorum:
+        return f"only {len(left)} of {voters} voting members answer; {quorum} are needed, so there is no quorum"
+    are_steady = all(each.health and each.health.links and not each.health.has_new_links for each in left)
+    if are_steady and len(_sides(left)[0]) < quorum:
+        return f"{quorum} of {voters} voting members must reach each other"
+    return "" if is_led else "the members have no leader"
+
+
+def _network(running: Sequence[NodeStatus]) -> Iterator[Finding]:
+    """A partition, or broken links between running nodes."""
+    steady = {each.id: each.name for each in running if not (each.health and each.health.has_new_links)}
+    links = [(each.id, *link) for each in running if each.health for link in each.health.links.items()]
+    broken = [(one, other) for one, other, works in links if not works and one in steady and other in steady]
+    if not broken or any(each.health and each.health.is_suspended for each in running):  # Then links are refused.
+        return
+    affected = {node for pair in broken for node in pair}
+    parts = [side for side in _sides(running) if any(each.id in affected for each in side)]
+    if parts[1:]:
+        what = f"network partition: {' | '.join(map(_names, parts))}; these sides run, but don't reach each other"
+    else:
+        pairs = sorted({" and ".join(sorted((steady[one], steady[other]))) for one, other in broken})
+        more = f"; and {len(pairs) - MAX_NAMED_LINKS} more pairs" if len(pairs) > MAX_NAMED_LINKS else ""
+        what = f"partial network partition: there is no link between {'; '.join(pairs[:MAX_NAMED_LINKS])}{more}"
+    yield Finding("partition", what, _FOR_PARTITION)
+
+
+def _link_works(one: NodeStatus, other: NodeStatus) -> bool | None:
+    """False if one of two nodes does not hear the other. None if neither reports such a link."""
+    said = [a.health.links[b.id] for a, b in ((one, other), (other, one)) if a.health and b.id in a.health.links]
+    return all(said) if said else None
+
+
+def _sides(nodes: Sequence[NodeStatus]) -> list[list[NodeStatus]]:
+    """The sets of these nodes that working links connect, the largest first."""
+    found: list[list[NodeStatus]] = []
+    for node in nodes:
+        joined = [side for side in found if any(_link_works(node, each) for each in side)]
+        found = [side for side in found if side not in joined] + [[*(each for side in joined for each in side), node]]
+    return sorted(found, key=len, reverse=True)
+
+
+def _names(nodes: Iterable[NodeStatus]) -> str:
+    return ", ".join(each.name or each.id for each in nodes)

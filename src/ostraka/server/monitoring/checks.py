@@ -1,0 +1,116 @@
+"""A node's regular checks of itself: space, certificates, backups, the mirror and buckets.
+
+Each change of a problem's text is logged, so the texts have no figures that change. The metrics have those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Final
+
+from ostraka.database.mirror.actions import CLOSED, Phase, ReadMirror
+from ostraka.model.ids import SECOND
+from ostraka.node.host_core import Problem
+from ostraka.server.monitoring.vitals import Vitals
+from ostraka.server.process.config import BackupSettings
+from ostraka.server.rpc.member import Member
+
+MIN_FREE_SHARE: Final = 0.2  # Of the size that the data can reach.
+MIN_FREE_BYTES: Final = 2 << 30  # Other programs may fill the disk. At most a twentieth of the volume is required.
+SPACE_RECOVERY: Final = 1.25  # The warning ends with this multiple of the room, so that it does not flap.
+CERTIFICATE_NOTICE: Final = 30 * 86_400  # Seconds. At most a quarter of its life, since tools renew it at a third.
+BACKUP_GRACE: Final = 60  # Seconds beyond two intervals.
+MAX_MIRROR_LAG: Final = 60  # Seconds.
+MAX_COPIER_SILENCE: Final = 20 * SECOND  # A copier makes a step each second.
+MAX_SIBLINGS: Final = 10
+MAX_REPAIR_LAG: Final = 600  # Seconds since a replica of buckets was compared with all others.
+
+Problems = Iterator[tuple[str, Problem]]  # With their keys for `Host.report`.
+
+
+class Checks:
+    """Reports the problems that it finds, and withdraws those that have ended."""
+
+    def __init__(self, member: Member, backups: BackupSettings, vitals: Vitals) -> None:
+        self._member: Final = member
+        self._backups: Final = backups
+        self._vitals: Final = vitals
+        self._found: dict[str, Problem] = {}
+        self._started_at = self._stepped_at = member.host.clock.now()
+        self._step = 0, 0  # The copier's last epoch and number.
+
+    def run(self, time: float) -> None:
+        """`time`: seconds since 1970."""
+        found = dict([*self._space(), *self._certificates(time), *self._backup(time), *self._mirror(time)])
+        found.update(self._buckets())
+        for key in self._found | found:
+            self._member.host.report(key, found.get(key))
+        self._found = found
+
+    def _space(self) -> Problems:
+        member, advice = self._member, "delete keys, and run `ostraka compaction` and `etcdctl defrag`"
+        reachable = member.state_size() + member.disk_headroom
+        needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
+        if self._is_low("space disk", member.disk_headroom, needed):
+            yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
+        quota = member.quota
+        if quota and self._is_low("space quota", quota - member.size_in_use(), MIN_FREE_SHARE * quota):
+            yield "space quota", Problem("its quota is nearly full", f"raise --quota-backend-bytes; or {advice}")
+
+    def _is_low(self, key: str, room: int, needed: float) -> bool:
+        return room <= needed * (SPACE_RECOVERY if key in self._found else 1)
+
+    def _certificates(self, time: float) -> Problems:
+        for flag, (end, begin) in [each for port in self._vitals.credentials for each in port.validity().items()]:
+            self._member.host.metrics.certificate_ends[flag] = end
+            if end - time < min(CERTIFICATE_NOTICE, (end - begin) / 4):
+                what = f"a certificate of {flag} {'expires' if time < end else 'has expired'} on {_date(end)}"
+                advice = "renew it, since new connections fail without it; the node loads the new file by itself"
+                yield f"certificate {flag}", Problem(what, advice, outage=time >= end)
+
+    def _backup(self, time: float) -> Problems:
+        member = self._member
+        others = [each.health.last_backup for each in member.records.of.values() if each.health]
+        last = max([member.host.metrics.last_backup, *others])
+        age = time - last if last else (member.host.clock.now() - self._started_at) / SECOND
+        if self._backups.directory is not None and age > 2 * self._backups.interval / SECOND + BACKUP_GRACE:
+            what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"
+            yield "backup_overdue", Problem(what, "read its log; until that is solved, run `ostraka backup save`")
+
+    def _mirror(self, time: float) -> Problems:
+        member, mirror = self._member, self._member.query(ReadMirror())
+        if mirror is None or mirror.phase not in CLOSED:
+            return
+        if (mirror.epoch, mirror.number) != self._step or not member.group.leader:
+            self._step, self._stepped_at = (mirror.epoch, mirror.number), member.host.clock.now()
+        has_stopped = member.host.clock.now() - self._stepped_at > MAX_COPIER_SILENCE
+        lag = time - mirror.complete_at / 1000 if mirror.complete_at and member.group.leader else 0
+        advice = "check that `ostraka mirror follow` runs, and read its output"
+        if mirror.restores:
+            advice = "wait for `ostraka backup restore`; if it has ended, run it again"
+            yield "restore", Problem("the restore of a backup is incomplete", advice, outage=has_stopped)
+        elif has_stopped:
+            yield "mirror", Problem("the mirror has stopped: it gets no changes from its source", advice)
+        elif mirror.phase is Phase.LOADING:
+            yield "mirror", Problem("the mirror loads a snapshot, so it can't replace its source", "wait for the load")
+        elif lag > MAX_MIRROR_LAG:
+            yield "mirror", Problem(f"the mirror lags behind its source by over {MAX_MIRROR_LAG} s", advice)
+
+    def _buckets(self) -> Problems:
+        status = self._member.buckets.status() if self._member.buckets is not None else None
+        if status is None:
+            return
+        if status.hints:
+            advice = "start the missing members; if a disk is lost, run `ostraka bucket ring --drop ID`"
+            yield "buckets hints", Problem("it keeps writes to buckets for members that it can't reach", advice)
+        if status.siblings > MAX_SIBLINGS:
+            advice = "let clients read a register before they write it: the new value then replaces all siblings"
+            yield "buckets siblings", Problem(f"a register in a bucket has had over {MAX_SIBLINGS} siblings", advice)
+        if status.repair_lag > MAX_REPAIR_LAG * SECOND:
+            what = f"its buckets were last compared with those of all others over {MAX_REPAIR_LAG} s ago"
+            yield "buckets repair", Problem(what, "start the missing members; until then, deleted keys take space")
+
+
+def _date(time: float) -> str:
+    return f"{datetime.fromtimestamp(time, UTC):%Y-%m-%d %H:%M} UTC"

@@ -1,0 +1,18 @@
+"""The facts about a node that only a real process has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from ostraka.transport.tls import Credentials
+
+
+@dataclass
+class Vitals:
+    """The defaults are those of a simulated node."""
+
+    cpu_seconds: Callable[[], float] = lambda: 0.0
+    memory: Callable[[], int | None] = lambda: None  # Resident bytes.
+    volume: int = 0  # Bytes of its smallest volume.
+    credentials: Sequence[Credentials] = ()

@@ -1,0 +1,51 @@
+"""The Prometheus rules in deploy/, evaluated by promtool."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from ostraka.api.findings import KINDS
+
+RULES = Path(__file__).parents[2] / "deploy" / "prometheus" / "rules.yaml"
+ALERTS = {
+    "backup_failed": "BackupFails",
+    "backup_overdue": "BackupOverdue",
+    "restore": "RestoreIncomplete",
+    "certificate": "CertificateEnds",
+    "space": "SpaceLow",
+    "mirror": "MirrorLags",
+}
+ALWAYS, NEVER, LATELY = "1x70", "0x70", "0x68 1 1"  # A value for each minute.
+
+
+def case(series, *alerts):
+    """After 70 minutes with these series, each of these alerts fires once, and no other."""
+    samples = [{"labels": f'{{alertname="Ostraka{each}"}}', "value": 1} for each in alerts]
+    firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    return {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"expr": firing, "eval_time": "70m", "exp_samples": samples}],
+    }
+
+
+def findings(kind, level, *nodes):
+    return {f'ostraka_findings{{instance="{n}",kind="{kind}",level="{level}"}}': each for n, each in enumerate(nodes)}
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+def test_each_finding_fires_one_alert(tmp_path):
+    assert ALERTS.keys() <= KINDS.keys()
+    tests = [case(findings(kind, "warning", ALWAYS, ALWAYS, NEVER), ALERTS.get(kind, "Warning")) for kind in KINDS]
+    tests += [
+        case({name: each for kind in KINDS for name, each in findings(kind, "warning", NEVER, LATELY).items()}),
+        case(findings("leader", "outage", LATELY, LATELY, NEVER), "Outage"),
+        case(findings("leader", "outage", ALWAYS, NEVER, NEVER), "Warning"),
+        case({'up{job="db"}': "1 0x69", 'ostraka_version{job="db"}': "1", 'up{job="web"}': NEVER}, "Unreachable"),
+    ]
+    shutil.copy(RULES, tmp_path)
+    (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [RULES.name], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", "tests.yaml"], cwd=tmp_path, check=True)

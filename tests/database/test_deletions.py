@@ -13,6 +13,8 @@ from ostraka.database import error_messages, mvcc
 from ostraka.database.deletions import steps
 from ostraka.database.deletions.view import without_hidden
 from ostraka.database.digest import TrackedTable, digest_of
+from ostraka.database.ranges.listing import read_range
+from ostraka.database.ranges.pages import PageReader
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
@@ -112,7 +114,7 @@ def compare_with_the_model(seed, seen):
         assert plain(store.database.read(everything, store.table)) == reference.execute(everything), (seed, command)
         pending = store.database.read(c.ListDeletions(), store.table)
         paced = without_hidden(store.table, pending, with_gaps=True)
-        found = mvcc.read(paced, everything, reference.revision, reference.compacted)
+        found = read_range(paced, everything, reference.revision, reference.compacted)
         assert plain(found) == reference.execute(everything), (seed, command)
         seen.update(several=len(pending) > 1, of_a_lease=any(each.lease for each in pending))
         seen.update(in_one_revision=len({each.revision for each in pending}) < len(pending))
@@ -177,8 +179,8 @@ def test_a_long_read_pauses_among_deleted_keys(is_removed):
     if is_removed:
         finish(store)
     table = without_hidden(store.table, store.database.read(c.ListDeletions(), store.table), with_gaps=True)
-    pauses = mvcc.read_in_pieces(table, c.Range(*ALL, revision=revision * is_removed), revision + 1, 0, 4)
-    assert len(list(pauses)) == 3
+    page = PageReader(table, revision + is_removed, max_rows=4).read(c.Range(*ALL), revision, False, False)
+    assert page.count == 0 and b"" < page.bound < sorted(KEYS)[8]
 
 
 def test_a_repeated_request_deletes_nothing_and_gets_the_count_while_it_is_kept(monkeypatch):

@@ -4,8 +4,11 @@ from random import Random
 
 import pytest
 
-from ostraka.database import key_counts, mvcc
+from ostraka.database import mvcc
 from ostraka.database.commands import DeleteRange, Put, Range
+from ostraka.database.ranges import key_counts
+from ostraka.database.ranges.listing import Listing, read_range
+from ostraka.database.ranges.pages import PageReader
 from ostraka.storage.table.memory_store import MemoryStore
 
 
@@ -17,7 +20,7 @@ def small_blocks(monkeypatch):
 
 class Keys:
     def __init__(self):
-        self.table, self.counts = MemoryStore(lambda callback: None).table(b"g"), key_counts.KeyCounts()
+        self.table, self.counts = MemoryStore(lambda callback: None).table(b"g"), key_counts.KeyCounts(1)
         self.newest = self.sub = 1
 
     def toggle(self, key, revision):
@@ -28,24 +31,27 @@ class Keys:
         self.counts.note(key, revision, -1 if deleted else 1)
         self.table.commit()
 
+    def read(self, query, max_rows=4):
+        listing, reader = Listing(query, 1000), PageReader(self.table, self.newest, self.counts, max_rows)
+        while not listing.is_complete:
+            listing.add(reader.read(listing.unread, query.revision, listing.backwards, False))
+        return listing.result()
+
     def count(self, key, end, revision):
-        total = 0
-        while key:
-            count, key = self.counts.count(self.table, key, end, revision, self.newest)
-            total += count
-        return total
+        return self.read(Range(key, end, revision=revision, count_only=True)).count
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_counts_equal_those_of_a_scan_although_changes_are_written_late(seed):
+def test_counts_and_pages_equal_those_of_a_scan_although_changes_are_written_late(seed):
     dice, keys, last = Random(seed), Keys(), {}
     for now in range(30, 600):
         key, start, end = (b"%02d" % dice.randrange(60) for _ in range(3))
         last[key] = max(last.get(key, 0) + 1, now - dice.randrange(20))
         keys.toggle(key, last[key])
-        end, revision = dice.choice((end, b"\0")), dice.choice((now, now // 10 * 10, dice.randint(1, now)))
-        expected = mvcc.read(keys.table, Range(start, end, revision=revision), 1000, 0).count
-        assert keys.count(start, end, revision) == expected
+        keys.counts.note_compaction(compacted := max(now // 100 * 100 - 50, 1))
+        end, revision = dice.choice((end, b"\0")), dice.choice((now, now // 10 * 10, dice.randint(compacted, now)))
+        query = Range(start, end, dice.choice((0, 1, 9)), revision, dice.randrange(3), count_only=dice.random() < 0.3)
+        assert keys.read(query) == read_range(keys.table, query, 1000, 0)
 
 
 @pytest.mark.parametrize("is_one_range", [True, False])
@@ -57,4 +63,5 @@ def test_the_blocks_of_deleted_keys_do_not_pile_up(is_one_range):
             for number in range(10):
                 keys.toggle(b"%03d/%d" % (batch, number), keys.newest + 1)
             assert keys.count(start, end, keys.newest) == expected
+        keys.counts.note_compaction(keys.newest)
     assert len(keys.counts._starts) < 30

@@ -25,6 +25,8 @@ from ostraka.database.commands import (
     RegisterSession,
     encode,
 )
+from ostraka.database.ranges.listing import read_range
+from ostraka.database.ranges.pages import PageReader
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.reference import Reference, plain
 
@@ -115,7 +117,7 @@ def test_a_negative_revision_is_the_current_one_and_a_future_one_is_refused(stor
 
 @pytest.mark.parametrize("past", [False, True])
 def test_a_limited_read_does_not_read_the_other_keys(store: LocalDatabase, past: bool) -> None:
-    """With a known count no other key is read, also in the compiled build, which turns generators into lists."""
+    """No other key is read, also in the compiled build, which turns generators into lists."""
     put(store, *((b"%03d" % number, b"") for number in range(100)))
 
     class Watched(DictTable):
@@ -127,25 +129,22 @@ def test_a_limited_read_does_not_read_the_other_keys(store: LocalDatabase, past:
     seen: list[object] = []
     query = Range(b"0", b"1", limit=3, revision=100 * past)
     table = Watched(store.table.rows)  # type: ignore[attr-defined]
-    with pytest.raises(StopIteration) as end:
-        next(mvcc.read_in_pieces(table, query, 101, 0, rows_per_piece=50, known_count=99))
-    assert keys(end.value.value) == [b"000", b"001", b"002"] and end.value.value.count == 99
+    page = PageReader(table, 101).read(query, query.revision or 101, False, False)
+    assert [pair.key for pair in page.pairs] == [b"000", b"001", b"002", b"003"]
     assert len(seen) <= 5
 
 
 def test_large_values_are_read_in_smaller_pieces(store: LocalDatabase) -> None:
     put(store, *((b"%02d" % number, bytes(10 * mvcc.BYTES_PER_ROW_COST)) for number in range(20)))
-    for query, size in ((Range(b"0", b"9"), 50 * mvcc.BYTES_PER_ROW_COST), (Range(b"0", b"9", keys_only=True), 0)):
-        assert next(mvcc.read_in_pieces(store.table, query, 21, 0, rows_per_piece=50)) == size + 5 * (
-            mvcc.PAIR_BYTES + 2
-        )
+    for query in (Range(b"0", b"9"), Range(b"0", b"9", keys_only=True)):
+        assert PageReader(store.table, 21, max_rows=50).read(query, 21, False, False).count == 5
 
 
 def test_the_compacted_revision_itself_can_be_read_and_those_below_it_not(store: LocalDatabase) -> None:
     put(store, (b"a", b"1"), (b"a", b"2"), (b"a", b"3"))
-    at = mvcc.read(store.table, Range(b"a", revision=3), 4, 3)
+    at = read_range(store.table, Range(b"a", revision=3), 4, 3)
     assert not isinstance(at, Failure) and at.kvs[0].value == b"2"
-    assert mvcc.read(store.table, Range(b"a", revision=2), 4, 3) == Failure(
+    assert read_range(store.table, Range(b"a", revision=2), 4, 3) == Failure(
         Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
     )
 

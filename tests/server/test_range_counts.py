@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database import key_counts
 from ostraka.database.commands import Compact, DeleteRange, Put, ReadStatus, Txn, encode
 from ostraka.database.machine import Database
+from ostraka.database.ranges import key_counts
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
 from ostraka.storage.table.backing import Pinned

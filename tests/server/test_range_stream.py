@@ -12,7 +12,7 @@ from ostraka.api import etcd
 from ostraka.database.commands import DeleteRange, Put, encode
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
-from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, MAX_PINNED_READS, ROWS_PER_TURN
+from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, MAX_LONG_READS, ROWS_PER_TURN
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.transport.http2.client import ClientConnection
@@ -230,7 +230,7 @@ def test_a_slow_reader_gets_one_revision_with_limited_memory(world, seed):
 
 def test_many_slow_readers_block_no_other_reader(world):
     long_values(world)
-    slow = [asked(world, all_keys(serializable=True)) for _ in range(2 * MAX_PINNED_READS)]
+    slow = [asked(world, all_keys(serializable=True)) for _ in range(2 * MAX_LONG_READS)]
     for stream in slow:
         stream.call.pause()
     turn(world, 500)

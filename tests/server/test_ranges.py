@@ -7,11 +7,11 @@ from itertools import count
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database.commands import DeleteRange, Put, encode
+from ostraka.database.commands import Compact, DeleteRange, Put, encode
 from ostraka.errors import StorageError
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
-from ostraka.server.kv.ranges import CALL_COST, MAX_PINNED_READS, NANOSECONDS_PER_ROW, ROWS_PER_TURN
+from ostraka.server.kv.ranges import CALL_COST, MAX_LONG_READS, NANOSECONDS_PER_ROW, ROWS_PER_TURN
 from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
 
@@ -77,9 +77,21 @@ def test_changes_during_a_long_range_are_not_seen(world):
     assert etcd.RangeResponse.FromString(outcomes[0].body).count == KEYS
 
 
-def test_the_number_of_pinned_snapshots_is_limited(world):
-    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(8 * MAX_PINNED_READS)]
-    for _ in range(8 * MAX_PINNED_READS):
+def test_a_range_without_a_revision_ends_although_each_turn_has_a_compaction(world):
+    outcomes = world.call(RANGE, all_keys(serializable=True))
+    for number in range(20):
+        for command in (DeleteRange(b"k%05d" % (KEYS - 1 - number)), Compact(2 * KEYS + 2 + number)):
+            world.group.propose(Request(encode(command)), lambda reply, error: None)
+        world.group.decide()
+        world.host.turn()
+        world.deliver()
+    reply = etcd.RangeResponse.FromString(outcomes[0].body)
+    assert len(reply.kvs) == reply.count == KEYS - (reply.header.revision - 2 * KEYS - 1) < KEYS
+
+
+def test_the_number_of_long_reads_is_limited(world):
+    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(8 * MAX_LONG_READS)]
+    for _ in range(8 * MAX_LONG_READS):
         world.host.turn()
     world.deliver()
     waiting = [outcomes for outcomes in waiting if not outcomes]
@@ -89,7 +101,7 @@ def test_the_number_of_pinned_snapshots_is_limited(world):
         world.host.turn()
         world.deliver()
     held = [etcd.RangeResponse.FromString(outcomes[0].body).count == KEYS for outcomes in waiting]
-    assert 1 < sum(held) <= MAX_PINNED_READS < len(held)
+    assert 1 < sum(held) <= MAX_LONG_READS < len(held)
 
 
 def test_a_page_without_a_count_does_not_change_later_counts(world):
@@ -142,19 +154,19 @@ def test_later_pages_use_the_count_of_the_first(quick):
     behind = asked(quick, all_keys(limit=10)).kvs[-1].key + b"\0"
     quick.server.spent = 0
     assert asked(quick, etcd.RangeRequest(key=behind, range_end=b"l", limit=10)).count == KEYS - 10
-    assert quick.server.spent == (CALL_COST + 10) * NANOSECONDS_PER_ROW
+    assert quick.server.spent == (CALL_COST + 11) * NANOSECONDS_PER_ROW
 
 
 def test_a_page_without_a_count_costs_only_its_own_keys(quick):
     quick.server.spent = 0
     page = asked(quick, all_keys(limit=10), **{ranges.UNCOUNTED: "1"})
     assert (len(page.kvs), page.more, page.count) == (10, True, 0)
-    assert quick.server.spent == (CALL_COST + 10) * NANOSECONDS_PER_ROW
+    assert quick.server.spent == (CALL_COST + 11) * NANOSECONDS_PER_ROW
     assert asked(quick, all_keys(limit=10)).count == KEYS, "this count was not cached"
 
 
 def test_other_requests_are_served_between_two_pieces(world):
-    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(2 * MAX_PINNED_READS)]
+    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(2 * MAX_LONG_READS)]
     turns = 0
     while not all(waiting):
         one = world.call(RANGE, etcd.RangeRequest(key=b"k00001", serializable=True))
@@ -162,7 +174,7 @@ def test_other_requests_are_served_between_two_pieces(world):
         world.deliver()
         assert one[0].status == 0
         turns += 1
-    assert turns >= 2 * MAX_PINNED_READS * (KEYS // ROWS_PER_TURN)
+    assert turns >= 2 * MAX_LONG_READS * (KEYS // ROWS_PER_TURN)
 
 
 def test_many_ranges_at_once_share_a_turn(quick):
@@ -181,7 +193,7 @@ def test_many_ranges_at_once_share_a_turn(quick):
 def test_new_ranges_do_not_stop_a_long_one(world):
     first = world.call(RANGE, all_keys(serializable=True))
     for _ in range(
-        4 * MAX_PINNED_READS * (KEYS // ROWS_PER_TURN + 1)
+        4 * MAX_LONG_READS * (KEYS // ROWS_PER_TURN + 1)
     ):  # Each piece is read and packed, and half of all turns are for new ranges.
         world.call(RANGE, all_keys(serializable=True))
         world.host.turn()
@@ -210,7 +222,7 @@ def test_a_too_large_reply_is_refused_with_advice(world, monkeypatch, keys_only)
 
 
 def test_a_storage_error_during_a_range_stops_the_member(world):
-    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(MAX_PINNED_READS + 1)]
+    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(MAX_LONG_READS + 1)]
     world.group.broken = StorageError("broken")
     while not waiting[-1]:
         world.host.turn()

@@ -171,7 +171,7 @@ def test_the_parts_of_a_stream_add_up_to_the_range(world, monkeypatch):
             whole.MergeFrom(part.range_response)
         assert whole == ask(world, RANGE, key=b"a", range_end=end, **fields)
         assert part.range_response.kvs[-1:] == whole.kvs[-1:], "the last key comes with the header"
-    assert len(stream.heard) == 4
+    assert len(stream.heard) == 3
     assert "future" in begin(world, RANGE + "Stream", key=b"a", range_end=b"z", revision=99).outcome.message
 
 

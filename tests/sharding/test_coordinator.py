@@ -22,6 +22,7 @@ from ostraka.database.commands import (
     TxnDone,
 )
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
+from ostraka.database.ranges.listing import read_range
 from ostraka.database.txn import execute, txn_error
 from ostraka.errors import Conflict, FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Refused, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
@@ -183,7 +184,7 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows)
             min_mod_revision=dice.choice((0, 0, 20)),
         )
         found = keyspace.run(with_older_nodes(keyspace.coordinator.read(query), dice))
-        assert found == mvcc.read(table, query, 39, 0), query
+        assert found == read_range(table, query, 39, 0), query
 
 
 def test_a_read_at_a_timestamp_ignores_later_writes_and_refuses_the_future(keyspace):
@@ -391,7 +392,7 @@ def test_random_transactions_over_groups_give_the_same_results_as_in_one_table(k
         found = keyspace.run(keyspace.coordinator.execute(command))
         expected, _ = execute(table, command, found.revision - 1, 0)
         assert without_revision(found) == without_revision(expected), command
-    assert keyspace.run(keyspace.coordinator.read(ALL)).kvs == mvcc.read(table, ALL, 1 << 40, 0).kvs
+    assert keyspace.run(keyspace.coordinator.read(ALL)).kvs == read_range(table, ALL, 1 << 40, 0).kvs
 
 
 def test_concurrent_etcd_transactions_over_groups_lose_no_update(keyspace):

@@ -231,7 +231,7 @@ def test_a_range_of_the_past_is_read_in_parts(monkeypatch):
     group = group_with([(b"a%d" % number, LARGE) for number in range(9)])
     group.submit(Execute(txn(2), 2, DeleteRange(b"a", b"b")), Resolve(((txn(2), 3),)))
     found = group.read(ReadAt(Range(b"a", b"b"), 2))
-    assert (len(found.kvs), found.next) == (2, b"a2")
+    assert (len(found.kvs), found.next) == (2, b"a1\0")
 
 
 def test_keys_count_for_the_size_of_a_range_and_ranges_share_their_memory(keyspace, monkeypatch):

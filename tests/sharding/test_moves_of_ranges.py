@@ -278,7 +278,7 @@ def test_nothing_is_removed_while_a_range_arrives(source, target):
 
 
 def test_a_range_that_returns_is_counted_again(source, monkeypatch):
-    monkeypatch.setattr("ostraka.database.key_counts.MIN_BLOCK_KEYS", 1)
+    monkeypatch.setattr("ostraka.database.ranges.key_counts.MIN_BLOCK_KEYS", 1)
     count = ReadAt(c.Range(*MOVED, count_only=True), 9)
     write(source, 2, "cde")
     assert source.read(count).count == 3

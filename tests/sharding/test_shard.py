@@ -297,7 +297,7 @@ def test_a_command_can_only_fail_because_of_what_is_committed(shard):
 def test_a_page_has_one_key_more_than_its_limit(shard):
     commit(shard, 5, "abcd")
     limited = shard.read(ReadAt(c.Range(b"a", b"d", limit=1), 5))
-    assert ([pair.key for pair in limited.kvs], limited.count, limited.next) == ([b"a", b"b"], 2, b"c")
+    assert ([pair.key for pair in limited.kvs], limited.count, limited.next) == ([b"a", b"b"], 2, b"b\0")
     ordered = c.Range(b"a", b"d", 1, sort_order=SortOrder.DESCEND, sort_target=SortTarget.VALUE, keys_only=True)
     assert [pair.value for pair in shard.read(ReadAt(ordered, 5)).kvs] == [b"old"] * 2
     assert shard.read(ReadAt(c.Range(b"a", b"d", count_only=True), 5)).count == 3
@@ -314,7 +314,7 @@ def test_a_page_backwards_names_only_the_writers_of_its_own_keys(shard):
     commit(shard, 5, "abcd")
     shard.submit(prepare(txn(5, 1), "", "a"), prepare(txn(5, 2), "", "d"))
     found = shard.read(ReadAt(c.Range(b"a", b"e", 1, sort_order=SortOrder.DESCEND), 5, backwards=True))
-    assert ([pair.key for pair in found.kvs], found.next, found.holders) == ([b"d", b"c"], b"b\0", (txn(5, 2),))
+    assert ([pair.key for pair in found.kvs], found.next, found.holders) == ([b"d", b"c"], b"c", (txn(5, 2),))
 
 
 def test_commands_of_the_ledger_are_refused(shard):

@@ -92,6 +92,11 @@ def pack_more_keys(pairs: Iterable[KeyValueLike]) -> bytes:
     return b"".join(parts)
 
 
+def pack_range_end(more: bool, count: int) -> bytes:
+    """Pack the fields of an `etcdserverpb.RangeResponse` that follow its keys."""
+    return (b"\x18\x01" if more else b"") + (b" " + varint(count) if count else b"")
+
+
 def pack_stream_part(response: bytes) -> bytes:
     """Pack an `etcdserverpb.RangeStreamResponse` from a packed `RangeResponse` or a part of one."""
     return b"\n" + varint(len(response)) + response
@@ -172,10 +177,7 @@ class Packer:
         parts = [self.header(revision)]
         for pair in pairs:
             parts += _key_value_field(b"\x12", pair)
-        if more:
-            parts.append(b"\x18\x01")
-        if count:
-            parts += (b" ", varint(count))
+        parts.append(pack_range_end(more, count))
         return b"".join(parts)
 
     def reserve_response(self, revision: int, reservation: int, pairs: Sequence[KeyValueLike]) -> bytes:

@@ -18,16 +18,16 @@ The caller assigns the revisions.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Generator, Iterator, Sequence
-from heapq import merge
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
 
 import msgspec
 
 from ostraka.database import error_messages, lease
-from ostraka.database.commands import DeleteRange, Failure, KeyValue, Put, Range, RangeDone
+from ostraka.database.commands import DeleteRange, Failure, KeyValue, Put, Range
 from ostraka.database.digest import scan_in_slices
 from ostraka.database.etcd_enums import SortOrder, SortTarget
+from ostraka.database.stored_pairs import stored_version
 from ostraka.model.machine import Change, Table, TableView
 
 OPEN_END: Final = b"\0"
@@ -63,14 +63,13 @@ _LINKS: Final = _CHANGE_ID + CHANGE_ID_BYTES
 """The offset of a row's links to earlier changes."""
 _LARGE_BYTES: Final = 4 << 10
 """Minimum size in bytes of a large row. It is decoded without a copy."""
-_SPARE_PAIRS: Final = 16
-"""Number of pairs that a sorted read collects beyond twice its limit, so that it sorts less often."""
 _LINK_FACTOR: Final = 64
 """Level n links to changes whose number is a multiple of this factor's n-th power."""
 _FIRST_HEADER: Final = bytes([0, 0, 0, 0, 0, 0, 0, 0, 1])
 _SHORT_HEADERS: Final = [bytes([1, 0, 0, 0, 0, 0, 0, 0, number + 1]) for number in range(_LINK_FACTOR)]
 """The first 9 bytes of a header with one level, by the number of earlier changes."""
 _NO_LINK: Final = bytes(CHANGE_ID_BYTES)
+_NO_ROW: Final = (b"", b"")
 _SUMMARY: Final = 0x97
 """The first byte of a summary (a MessagePack array of 7 items). A row's first byte, its number of levels, is lower."""
 _SHORT_BYTES: Final = 0xC4
@@ -83,13 +82,10 @@ _KeyValue: Final = KeyValue  # Compiled code reads a constant of its own module 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final[Callable[[bytes | memoryview], KeyValue]] = msgspec.msgpack.Decoder(KeyValue).decode
 
-_SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
-    SortTarget.KEY: lambda pair: pair.key,
-    SortTarget.VERSION: lambda pair: pair.version,
-    SortTarget.CREATE: lambda pair: pair.create_revision,
-    SortTarget.MOD: lambda pair: pair.mod_revision,
-    SortTarget.VALUE: lambda pair: pair.value,
-}
+
+def pair_offset(row: bytes) -> int:
+    """The offset of the encoded `KeyValue` in this row."""
+    return _LINKS + CHANGE_ID_BYTES * row[0]
 
 
 def decode_pair(row: bytes) -> KeyValue:
@@ -104,6 +100,11 @@ def key_of(row: bytes) -> bytes:
     """The key of the change in this row, without decoding its value."""
     start = _LINKS + CHANGE_ID_BYTES * row[0] + 3  # After the array's header, and the key's type and length.
     return row[start : start + row[start - 1]] if row[start - 2] == _SHORT_BYTES else decode_pair(row).key
+
+
+def version_of(row: bytes) -> int:
+    """The key's version after the change in this row, without decoding its value. 0 means a deletion."""
+    return stored_version(row, pair_offset(row))
 
 
 def change_id_of(row: bytes) -> bytes:
@@ -378,50 +379,53 @@ def present_rows(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     return b"c" + key, b"d" if range_end == OPEN_END else b"c" + range_end
 
 
-def rows_at_revision(
-    table: TableView, key: bytes, range_end: bytes, revision: int, reverse: bool = False, with_gaps: bool = False
-) -> Iterator[bytes]:
+def rows_at_revision(table: TableView, key: bytes, range_end: bytes, revision: int) -> Iterator[bytes]:
     """The rows of the keys in a range at an earlier revision, in the order of keys."""
-    last = encode_change_id(revision, 0xFFFFFFFF)
-    for newest in last_changes(table, key, range_end, reverse):
-        row = _row_upto(table, newest, last)
-        if row and decode_pair(row).version:
+    last = last_change_id(revision)
+    for newest in last_changes(table, key, range_end):
+        if (row := existing_row_upto(table, newest, last)) is not None:
             yield row
-        elif with_gaps:
-            yield GAP
 
 
-def pair_at_revision(table: TableView, newest: bytes, revision: int) -> KeyValue | None:
-    """The key with this last change, as it was at a revision. None if it did not exist then."""
-    row = _row_upto(table, newest, encode_change_id(revision, 0xFFFFFFFF))
-    pair = decode_pair(row) if row else None
-    return pair if pair is not None and pair.version else None
+def last_change_id(revision: int) -> bytes:
+    """The highest possible change id of a revision."""
+    return encode_change_id(revision, 0xFFFFFFFF)
 
 
-def _row_upto(table: TableView, row: bytes | None, last: bytes) -> bytes | None:
-    """The last change of this row's key whose id is not above `last`."""
+def existing_row_upto(table: TableView, row: bytes | None, last: bytes) -> bytes | None:
+    """The last change of this row's key whose id is not above `last`. None if the key did not exist then."""
     while row is not None and row[_CHANGE_ID:_LINKS] > last:
         row = _earlier_row(table, row, last)
-    return row
+    return row if row and version_of(row) else None
 
 
-def last_changes(table: TableView, key: bytes, range_end: bytes, reverse: bool = False) -> Iterator[bytes]:
+def last_changes(table: TableView, key: bytes, range_end: bytes) -> Iterator[bytes]:
     """The row of each key's last change in a range, in the order of keys. It may be a deletion."""
     if not range_end:
         if (only := table.get(b"c" + key) or table.get(b"d" + key)) is not None:
             yield only
     elif range_end == OPEN_END or range_end > key:
-        both = [_rows_of_keys(table, kind, key, range_end, reverse) for kind in (b"c", b"d")]
-        for _, row in merge(*both, reverse=reverse):
+        start, stop = present_rows(key, range_end)
+        for _, row in scan_last_changes(table, start, stop, False):
             yield row
 
 
-def _rows_of_keys(
-    table: TableView, kind: bytes, key: bytes, range_end: bytes, reverse: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    stop = bytes([kind[0] + 1]) if range_end == OPEN_END else kind + range_end
-    for name, row in table.scan(kind + key, stop, reverse):  # mypyc would turn a generator expression into a list.
-        yield name[1:], row
+def scan_last_changes(table: TableView, start: bytes, stop: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    """A scan of present rows, merged with the deletions of the keys between them. Each key occurs once."""
+    present = table.scan(start, stop, reverse)
+    deleted = table.scan(b"d" + start[1:], b"e" if stop == b"d" else b"d" + stop[1:], reverse)
+    other, deletion = next(deleted, _NO_ROW)
+    for name, row in present:
+        while other and (other[1:] >= name[1:] if reverse else other[1:] <= name[1:]):
+            if other[1:] != name[1:]:
+                yield other, deletion
+            elif row == GAP:  # Only during a large deletion, a key has both rows. One of them is a gap.
+                name, row = other, deletion
+            other, deletion = next(deleted, _NO_ROW)
+        yield name, row
+    while other:
+        yield other, deletion
+        other, deletion = next(deleted, _NO_ROW)
 
 
 def _earlier_row(table: TableView, row: bytes, last: bytes) -> bytes | None:
@@ -437,86 +441,12 @@ def _earlier_row(table: TableView, row: bytes, last: bytes) -> bytes | None:
     return None
 
 
-def read(table: TableView, query: Range, revision: int, compact_revision: int) -> RangeDone | Failure:
-    """Answer a range query. `revision`: the store's current one.
-
-    As in etcd, `count` ignores limit and filters, a requested revision of 0 or less means the current one, and without
-    an explicit order or a filter the limit is applied before sorting.
-    """
-    if query.key and query.revision <= 0 and is_point_read(query):
-        pair = current(table, query.key)  # A fast path for the most frequent query.
-        return RangeDone(revision) if pair is None else RangeDone(revision, (pair,), False, 1)
-    reading = read_in_pieces(table, query, revision, compact_revision, UNLIMITED_ROWS)
-    try:
-        next(reading)
-    except StopIteration as end:
-        found: RangeDone | Failure = end.value
-        return found
-    raise AssertionError("a read without limit has paused")
-
-
-def read_in_pieces(
-    table: TableView,
-    query: Range,
-    revision: int,
-    compact_revision: int,
-    rows_per_piece: int,
-    known_count: int | None = None,
-) -> Generator[int, None, RangeDone | Failure]:
-    """Answer a range query like `read`, but yield the number of collected bytes after every `rows_per_piece` rows.
-
-    A large row counts as several. The table must not change in the meantime. `known_count`: the number of keys in the
-    range, if it is known, so that no keys are read only to count them.
-    """
-    if refused := range_error(query):
-        return refused
-    if query.revision > 0 and (refused := revision_error(query.revision, revision, compact_revision)):
-        return refused
-    if query.count_only and known_count is not None:
-        return RangeDone(revision, count=known_count)
-    past = query.revision if 0 < query.revision < revision else 0
-    reverse = known_count is not None and wants_last_keys(query)
-    if past:
-        found = rows_at_revision(table, query.key, query.range_end, past, reverse, with_gaps=True)
-    else:
-        found = current_rows(table, query.key, query.range_end, reverse)
-    wanted = UNLIMITED_ROWS
-    if query.count_only:
-        wanted = 0
-    elif is_limited_before_sorting(query) or (known_count is not None and ends_at_limit(query)):
-        wanted = query.limit + 1  # The additional key tells whether more exist.
-    filtered, by_value = is_filtered(query), query.sort_target == SortTarget.VALUE
-    pairs: list[KeyValue] = []
-    count = size = 0
-    left = rows_per_piece
-    for row in found:
-        if row and len(pairs) < wanted:
-            pair = decode_pair(row)
-            if not filtered or matches_filters(query, pair):
-                if query.keys_only and not by_value:
-                    pair = msgspec.structs.replace(pair, value=b"")
-                size += PAIR_BYTES + len(pair.key) + len(pair.value)
-                pairs.append(pair)
-                if query.limit > 0 and len(pairs) > 2 * query.limit + _SPARE_PAIRS:
-                    keep_candidates(query, pairs)
-                    size = sum([PAIR_BYTES + len(each.key) + len(each.value) for each in pairs])
-        elif known_count is not None and len(pairs) >= wanted:
-            break
-        count += bool(row)
-        left -= 1 + len(row) // BYTES_PER_ROW_COST
-        if left <= 0:
-            left = rows_per_piece
-            yield size
-    count = count if known_count is None else known_count
-    return RangeDone(revision, count=count) if query.count_only else sorted_and_limited(query, pairs, revision, count)
-
-
 def range_error(query: Range) -> Failure | None:
     """The error of an invalid query, or None."""
     if not query.key:
         return error_messages.EMPTY_KEY
     order, target = query.sort_order, query.sort_target
-    if (order or target) and not (0 <= order <= SortOrder.DESCEND and target in _SORT_KEYS):
+    if (order or target) and not (0 <= order <= SortOrder.DESCEND and 0 <= target <= SortTarget.VALUE):
         return error_messages.INVALID_SORT_OPTION
     return None
 
@@ -551,15 +481,6 @@ def is_limited_before_sorting(query: Range) -> bool:
     return query.limit > 0 and query.sort_order == SortOrder.NONE and not is_filtered(query)
 
 
-def ends_at_limit(query: Range) -> bool:
-    """True if a scan has the result as soon as it has passed the limit. It must go backwards if `wants_last_keys`."""
-    return is_limited_before_sorting(query) or (query.limit > 0 and query.sort_target == SortTarget.KEY)
-
-
-def wants_last_keys(query: Range) -> bool:
-    return query.limit > 0 and query.sort_order == SortOrder.DESCEND and query.sort_target == SortTarget.KEY
-
-
 def matches_filters(query: Range, pair: KeyValue) -> bool:
     """True if the pair's revisions are within the query's bounds; 0 means no bound."""
     mod, create = pair.mod_revision, pair.create_revision
@@ -569,25 +490,3 @@ def matches_filters(query: Range, pair: KeyValue) -> bool:
         and (not query.min_create_revision or create >= query.min_create_revision)
         and (not query.max_create_revision or create <= query.max_create_revision)
     )
-
-
-def _sort(query: Range, pairs: list[KeyValue]) -> None:
-    if query.sort_order != SortOrder.NONE or query.sort_target != SortTarget.KEY:
-        pairs.sort(key=_SORT_KEYS[query.sort_target], reverse=query.sort_order == SortOrder.DESCEND)
-
-
-def keep_candidates(query: Range, pairs: list[KeyValue]) -> None:
-    """Sort the pairs, and drop those that can't be within the limit. One more stays, which tells that more exist."""
-    _sort(query, pairs)
-    del pairs[query.limit + 1 :]
-
-
-def sorted_and_limited(query: Range, pairs: list[KeyValue], revision: int, count: int) -> RangeDone:
-    """Sort the pairs and apply the limit."""
-    _sort(query, pairs)
-    more = 0 < query.limit < len(pairs)
-    if more:
-        del pairs[query.limit :]
-    if query.keys_only and query.sort_target == SortTarget.VALUE:  # With other targets, the values are empty already.
-        pairs = [msgspec.structs.replace(pair, value=b"") for pair in pairs]
-    return RangeDone(revision, tuple(pairs), more, count)

@@ -36,6 +36,7 @@ from ostraka.database.commands import (
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import OPEN_END
+from ostraka.database.ranges.listing import read_range
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.model.machine import Change, Table
 
@@ -371,7 +372,7 @@ class _Execution:
                 responses.append(self.run(next(nested)))
             elif self._with_results:
                 assert type(operation) is _Range, "`txn_error` refuses empty operations"
-                found = mvcc.read(self._table, operation, before + bool(changes), self._compacted)
+                found = read_range(self._table, operation, before + bool(changes), self._compacted)
                 assert type(found) is RangeDone, f"checked before: {found}"
                 responses.append(found)
         return _TxnDone(before + bool(changes), branch.succeeded, tuple(responses))

@@ -788,6 +788,7 @@ class ReadAt(msgspec.Struct, frozen=True, gc=False):
     query: Range
     timestamp: Timestamp
     backwards: bool = False  # Begin with the last key. Nodes before version 13 ignore it.
+    packs: bool = False  # Answer with `FoundPacked`. They ignore this, too.
 
 
 class FoundAt(Reply, frozen=True, tag=77):
@@ -801,6 +802,12 @@ class FoundAt(Reply, frozen=True, tag=77):
 
 class FoundBackwards(FoundAt, frozen=True, tag=99):
     """The answer to a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse a further field."""
+
+
+class FoundPacked(FoundAt, frozen=True, tag=98):
+    """The answer to a `ReadAt` that packs. It has no `kvs`."""
+
+    packed: bytes = b""  # See `database.ranges.pages.Page`.
 
 
 class ReadKeys(msgspec.Struct, frozen=True, array_like=True, gc=False):

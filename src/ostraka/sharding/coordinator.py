@@ -22,6 +22,7 @@ from ostraka.database.commands import (
     Response,
     Txn,
 )
+from ostraka.database.ranges.listing import Counting
 from ostraka.errors import (
     Refused,
 )
@@ -92,13 +93,18 @@ class Coordinator:
         """The newest snapshot. It includes all transactions whose clients had an answer before this call."""
         return reads.fresh_snapshot(self.ledger)
 
-    def read(self, query: Range, at: Timestamp = 0, counts: bool = True) -> Work[RangeDone | Failure]:
+    def read(self, query: Range, at: Timestamp = 0) -> Work[RangeDone | Failure]:
         """Answer a range query. `at`: read at this timestamp; 0: at `query.revision`, or the newest versions.
 
-        With `at`, the read needs no other member, unless this node lags behind. Without `counts`, it ends at the
-        limit, and its count may be too low.
+        With `at`, the read needs no other member, unless this node lags behind.
         """
-        return self._memory.run(partial(reads.read, self.ledger, query, at, counts=counts))
+        return self._memory.run(partial(reads.read, self.ledger, query, at))
+
+    def read_packed(
+        self, query: Range, at: Timestamp, counting: Counting, header: Callable[[int], bytes]
+    ) -> Work[bytes | Failure]:
+        """The same as `read`, as a `RangeResponse`. `header` packs its header for a revision."""
+        return self._memory.run(partial(reads.read_packed, self.ledger, query, at, counting, header))
 
     def complete_snapshot(self) -> Work[Snapshot]:
         """A fresh snapshot, as soon as this node's replicas have all of its versions. A backup needs this."""

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final, TypeVar
 
-from ostraka.database.commands import KeyValue
-from ostraka.database.results import PAIR_BYTES
 from ostraka.errors import Overloaded
 from ostraka.sharding.steps import Work
 
@@ -60,8 +58,3 @@ class Share:
         """Return all bytes, since the request has dropped what it has read."""
         self._memory.used -= self.used
         self.used = 0
-
-
-def size_of(pairs: Iterable[KeyValue]) -> int:
-    """The size of these pairs, as `database.results` counts it."""
-    return sum([PAIR_BYTES + len(pair.key) + len(pair.value) for pair in pairs])

@@ -6,21 +6,20 @@ transactions that have committed at or before its timestamp, until their writes 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
 from ostraka.database import error_messages
-from ostraka.database.commands import Code, Failure, KeyValue, Range, RangeDone
+from ostraka.database.commands import Code, Failure, Range, RangeDone
 from ostraka.database.mvcc import (
     BYTES_PER_ROW_COST,
     OPEN_END,
-    ends_at_limit,
-    is_limited_before_sorting,
     range_error,
-    sorted_and_limited,
-    wants_last_keys,
 )
+from ostraka.database.ranges.listing import Counting, Listing
+from ostraka.database.ranges.pages import Page
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, Duration, GroupId
 from ostraka.sharding.commands import (
@@ -30,7 +29,7 @@ from ostraka.sharding.commands import (
     FoundAt,
     FoundBackwards,
     FoundKeys,
-    KeyRange,
+    FoundPacked,
     ListHeldRanges,
     ListPrepared,
     NotMine,
@@ -44,10 +43,9 @@ from ostraka.sharding.commands import (
     TxnId,
 )
 from ostraka.sharding.groups.locks import range_of
-from ostraka.sharding.groups.pages import read_and_unread
-from ostraka.sharding.read_memory import MAX_READ_BYTES, Share, size_of
+from ostraka.sharding.read_memory import MAX_READ_BYTES, Share
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
-from ostraka.sharding.routing import pieces_of
+from ostraka.sharding.routing import first_piece
 from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Work, all_of
 
 READ_CLOCK: Final = ReadClock()
@@ -91,8 +89,28 @@ def snapshot_since(ledger: GroupId, at: Timestamp) -> Work[Snapshot]:
     return snapshot
 
 
-def read(ledger: GroupId, query: Range, at: Timestamp, share: Share, counts: bool = True) -> Work[RangeDone | Failure]:
+def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[RangeDone | Failure]:
     """Answer a range query: see `Coordinator.read`."""
+    listing = yield from _list(ledger, query, at, share, Counting.LAST, False)
+    return listing if isinstance(listing, Failure) else listing.result()
+
+
+def read_packed(
+    ledger: GroupId, query: Range, at: Timestamp, counting: Counting, header: Callable[[int], bytes], share: Share
+) -> Work[bytes | Failure]:
+    """See `Coordinator.read_packed`."""
+    listing = yield from _list(ledger, query, at, share, counting, True)
+    if isinstance(listing, Failure):
+        return listing
+    for _ in listing.pack(header(listing.revision)):
+        yield Pause(0)
+    return listing.response
+
+
+def _list(
+    ledger: GroupId, query: Range, at: Timestamp, share: Share, counting: Counting, packs: bool
+) -> Work[Listing | Failure]:
+    """Choose a snapshot, and read all pages."""
     if refused := range_error(query):
         return refused
     snapshot = yield from (snapshot_since(ledger, at) if at else fresh_snapshot(ledger))
@@ -100,75 +118,80 @@ def read(ledger: GroupId, query: Range, at: Timestamp, share: Share, counts: boo
     if chosen > snapshot.timestamp:
         return error_messages.FUTURE_REVISION
     while True:
-        found = yield from read_snapshot(ledger, snapshot, query, chosen or snapshot.timestamp, share, counts=counts)
-        if chosen or found != error_messages.COMPACTED:
-            return found
+        listing = Listing(query, snapshot.timestamp, counting, packs)
+        failure = yield from PageFetcher(ledger, snapshot, chosen or snapshot.timestamp).complete(listing, share)
+        if chosen or failure != error_messages.COMPACTED:
+            return failure or listing
         share.clear()  # The client has named no revision, so a compaction must not fail its read.
         snapshot = yield from fresh_snapshot(ledger)
 
 
 def read_snapshot(
-    ledger: GroupId,
-    snapshot: Snapshot,
-    query: Range,
-    at: Timestamp,
-    share: Share,
-    max_bytes: int = 1 << 62,
-    counts: bool = True,
+    ledger: GroupId, snapshot: Snapshot, query: Range, at: Timestamp, share: Share, max_bytes: int
 ) -> Work[RangeDone | Failure]:
-    """Read a range at a timestamp that is not later than the snapshot's.
-
-    The result is `RANGE_TOO_LARGE` as soon as the request's `share` has more than `max_bytes`, or than its own limit.
-    """
-    revision, limited = snapshot.timestamp, ends_at_limit(query)
-    backwards = wants_last_keys(query) and not query.count_only
-    pairs: list[KeyValue] = []
-    count, pause = 0, MOVE_PAUSE
-    pieces = pieces_of(snapshot.ranges, range_of(query.key, query.range_end), at)  # The unread ones, in order.
-    if not pieces and at < (yield Ask(ledger, ListHeldRanges())).compacted:
-        return error_messages.COMPACTED
-    while pieces:
-        is_full = limited and len(pairs) > query.limit  # One key more than the limit tells that more exist.
-        if is_full and not counts:
-            break
-        backwards &= not is_full
-        place = len(pieces) - 1 if backwards else 0
-        group, keys = pieces[place]
-        limit = max(query.limit - len(pairs), 1) if limited else query.limit
-        piece = replace(_within(query, keys), limit=limit, count_only=query.count_only or is_full)
-        found = yield from _read_piece(ledger, group, snapshot, ReadAt(piece, at, backwards))
-        if isinstance(found, Failure):
-            return found
-        if isinstance(found, NotMine):  # The keys have just moved to another group.
-            yield Pause(pause)
-            pause = min(2 * pause, MAX_MOVE_PAUSE)
-            snapshot = yield from fresh_snapshot(ledger)
-            yield ReadIndex(group)
-            pieces[place : place + 1] = pieces_of(snapshot.ranges, keys, at)
-            continue
-        if backwards and found.next and not isinstance(found, FoundBackwards):
-            backwards = limited = False  # An older node has begun with the first key. So read all, and sort them.
-        pairs += found.kvs
-        count += found.count
-        size = size_of(found.kvs)
-        if not share.add(size) or share.used > max_bytes:
-            return RANGE_TOO_LARGE
-        _, rest = read_and_unread(keys, found)
-        pieces[place : place + 1] = [] if rest is None else [(group, rest)]
-        share.rows += 1 + found.count + size // BYTES_PER_ROW_COST
-        if found.next or share.rows > ROWS_PER_TURN:
-            share.rows = 0
-            yield Pause(0)  # Let other requests run.
-    if query.count_only:
-        return RangeDone(revision, count=count)
-    if is_limited_before_sorting(query):
-        del pairs[query.limit + 1 :]
-    return sorted_and_limited(query, pairs, revision, count)
+    """Read a range at a timestamp that is not later than the snapshot's: see `PageFetcher.complete`."""
+    listing = Listing(query, snapshot.timestamp)
+    failure = yield from PageFetcher(ledger, snapshot, at).complete(listing, share, max_bytes)
+    return failure or listing.result()
 
 
-def _within(query: Range, keys: KeyRange) -> Range:
-    """The query for a part of its range."""
-    return replace(query, key=keys.start, range_end=keys.end or OPEN_END) if query.range_end else query
+class PageFetcher:
+    """Fetches the pages of a `Listing` from the groups, at a timestamp that is not later than the snapshot's."""
+
+    def __init__(self, ledger: GroupId, snapshot: Snapshot, at: Timestamp) -> None:
+        self._ledger: Final = ledger
+        self._snapshot = snapshot
+        self._at: Final = at
+        self._was_full = False  # True if the last page has ended at a limit.
+
+    def complete(self, listing: Listing, share: Share, max_bytes: int = 1 << 60) -> Work[Failure | None]:
+        """Fails with `RANGE_TOO_LARGE` as soon as the request's `share` exceeds `max_bytes`, or its own limit."""
+        while not listing.is_complete:
+            size = listing.size
+            page = yield from self.add_page(listing)
+            if isinstance(page, Failure):
+                return page
+            if not share.add(listing.size - size) or share.used > max_bytes:
+                return RANGE_TOO_LARGE
+            share.rows += 1 + page.count + (listing.size - size) // BYTES_PER_ROW_COST
+            if self._was_full or share.rows > ROWS_PER_TURN:
+                share.rows = 0
+                yield Pause(0)  # Let other requests run.
+        return None
+
+    def add_page(self, listing: Listing) -> Work[Page | Failure]:
+        """Fetch the next page, and add it."""
+        page = yield from self._fetch(listing)
+        if isinstance(page, Page):
+            listing.add(page)
+        return page
+
+    def _fetch(self, listing: Listing) -> Work[Page | Failure]:
+        ledger, query, at, pause = self._ledger, listing.unread, self._at, MOVE_PAUSE
+        wanted = range_of(query.key, query.range_end)
+        if wanted.end and wanted.end <= wanted.start:
+            held = yield Ask(ledger, ListHeldRanges())
+            return error_messages.COMPACTED if at < held.compacted else Page([], b"", 0, b"")
+        while True:
+            backwards = listing.backwards
+            group, keys = first_piece(self._snapshot.ranges, wanted, at, backwards)
+            piece = query if keys == wanted else replace(query, key=keys.start, range_end=keys.end or OPEN_END)
+            found = yield from _read_piece(ledger, group, self._snapshot, ReadAt(piece, at, backwards, listing.packs))
+            if isinstance(found, Failure):
+                return found
+            if isinstance(found, NotMine):  # The keys have just moved to another group.
+                yield Pause(pause)
+                pause = min(2 * pause, MAX_MOVE_PAUSE)
+                self._snapshot = yield from fresh_snapshot(ledger)
+                yield ReadIndex(group)
+            elif backwards and query.range_end and not isinstance(found, FoundBackwards):
+                listing.read_forwards()
+            else:
+                self._was_full = bool(found.next)
+                bound = found.next or (b"" if keys == wanted else keys.start if backwards else keys.end)
+                return Page(
+                    list(found.kvs), found.packed if isinstance(found, FoundPacked) else b"", found.count, bound
+                )
 
 
 def _read_piece(
@@ -190,22 +213,6 @@ def read_keys(group: GroupId, query: ReadKeys) -> Work[FoundKeys]:
     yield Applied(group, query.needed)
     found: FoundKeys = yield Ask(group, query)
     return found
-
-
-def read_page(ledger: GroupId, query: Range) -> Work[FoundAt | Failure]:
-    """Read or count the first keys of a range at an existing revision. After the last page, `next` is empty."""
-    at, (start, end) = query.revision, range_of(query.key, query.range_end)
-    snapshot = yield from snapshot_since(ledger, at)
-    while True:
-        group, keys = pieces_of(snapshot.ranges, KeyRange(start, end), at)[0]
-        found = yield from _read_piece(ledger, group, snapshot, ReadAt(_within(query, keys), at))
-        if not isinstance(found, NotMine):
-            return (
-                found if isinstance(found, Failure) or found.next or keys.end == end else replace(found, next=keys.end)
-            )
-        yield Pause(MAX_MOVE_PAUSE)
-        snapshot = yield from fresh_snapshot(ledger)
-        yield ReadIndex(group)
 
 
 def complete_snapshot(ledger: GroupId) -> Work[Snapshot]:

@@ -18,7 +18,7 @@ from ostraka.sharding import commands as c
 ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.Forgotten | None, ...],
     c.ReadRequest: c.ExecutedBefore | c.Forgotten | None,
-    c.ReadAt: c.FoundAt | c.FoundBackwards | c.NotMine | Failure,
+    c.ReadAt: c.FoundAt | c.FoundBackwards | c.FoundPacked | c.NotMine | Failure,
     c.ReadKeys: c.FoundKeys,
     c.ReadChanges: c.ChangePage | c.NotMine,
     c.ReadVersions: c.VersionPage,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Final, TypeVar
@@ -53,6 +53,22 @@ def pieces_of(ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp = NO
             pieces.append((group, KeyRange(start, end)))
         start = end
     return pieces
+
+
+def first_piece(
+    ranges: Sequence[OwnedRange], wanted: KeyRange, at: Timestamp, backwards: bool
+) -> tuple[GroupId, KeyRange]:
+    """The first or last of the `pieces_of` a range that is not empty."""
+    start, stop = wanted
+    first = bisect_right(ranges, start, key=_start) - 1
+    last = (bisect_left(ranges, stop, first, key=_start) if stop else len(ranges)) - 1
+    place, end, step = (last, first, -1) if backwards else (first, last, 1)
+    group = owner_at(ranges[place], at)
+    while place != end and owner_at(ranges[place + step], at) == group:
+        place += step
+    if place == end:
+        return group, wanted
+    return group, KeyRange(ranges[place].start, stop) if backwards else KeyRange(start, ranges[place].end)
 
 
 def parts_by_owner(

@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from ostraka.database import key_counts
 from ostraka.database.commands import DeleteRange, Put, Range, Txn
 from ostraka.database.etcd_enums import SortOrder
+from ostraka.database.ranges import key_counts
 from ostraka.node.placement import placer
 from ostraka.storage.table.table import Table
 from ostraka.transport import wire

@@ -14,6 +14,7 @@ from ostraka.database.commands import VERSION_12, CheckSize, Failure, Range, Rea
 from ostraka.database.execution import keys
 from ostraka.database.execution.context import Context
 from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
+from ostraka.database.ranges.listing import read_range
 from ostraka.database.results import ResultBudget
 from ostraka.database.state import RESTORED_KEY
 from ostraka.database.watches.history import read_page
@@ -32,7 +33,7 @@ def answer(context: Context, query: Any) -> Any:
         case CheckSize():
             return _size_error(context, query)
         case Range():
-            return mvcc.read(context.deletions.table, query, context.state.revision, context.state.compact_revision)
+            return read_range(context.deletions.table, query, context.state.revision, context.state.compact_revision)
         case Txn() if txn.is_read_only(query):
             return keys.execute_txn(context, query, ResultBudget())
         case ReadHistory():

@@ -1,8 +1,8 @@
-"""Range reads of many keys, done in small pieces so that other requests don't have to wait.
+"""Scheduling of the default keyspace's range reads, in small pieces so that other requests don't have to wait.
 
 A turn is one pass of the event loop. In each turn, all range reads together read a limited number of rows. A read that
-takes longer than `MAX_TURN_TIME` continues in later turns, over a pinned view of the state. At most `MAX_PINNED_READS`
-reads hold such a view at the same time. Other long reads wait until one of these has finished, and then start again.
+takes longer than `MAX_TURN_TIME` continues in later turns, with the next page at the same revision. At most
+`MAX_LONG_READS` do so at the same time. Other long reads wait until one of these has finished, and then start again.
 
 The clients are served in rotation. A client gets no further long reply until it has read the previous one. So the
 server holds at most one such reply for each client, and further requests cost almost nothing until the client reads.
@@ -12,38 +12,31 @@ All reads share one `ReadMemory`, until their replies are sent. A read that find
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from functools import partial
-from io import BytesIO
 from typing import Final
 
-import msgspec
-
-from ostraka.api.packing import pack_more_keys, pack_stream_part
+from ostraka.api.packing import pack_stream_part
 from ostraka.database.commands import (
     DatabaseStatus,
     Failure,
-    KeyValue,
     ListDeletions,
     Range,
-    RangeDone,
     ReadStatus,
     Txn,
 )
 from ostraka.database.deletions.view import without_hidden
-from ostraka.database.etcd_enums import SortTarget
+from ostraka.database.error_messages import COMPACTED
 from ostraka.database.mvcc import (
     BYTES_PER_ROW_COST,
-    UNLIMITED_ROWS,
-    current_rows,
-    decode_pair,
-    ends_at_limit,
-    read_in_pieces,
+    range_error,
     revision_error,
-    rows_at_revision,
 )
+from ostraka.database.ranges.listing import Counting, Listing
+from ostraka.database.ranges.pages import Page, PageReader
+from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded, StorageError
-from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import TableView
 from ostraka.server.auth.access import AccessControl, refusal_of
 from ostraka.server.kv.range_counts import RangeCounts
@@ -51,12 +44,12 @@ from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_me
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer
-from ostraka.sharding.read_memory import MAX_READ_BYTES, SMALL_READ_BYTES, Share
-from ostraka.storage.table.backing import Pair
+from ostraka.server.rpc.steps import CallRefused
+from ostraka.sharding.read_memory import SMALL_READ_BYTES, Share
+from ostraka.sharding.reads import RANGE_TOO_LARGE
 from ostraka.translation.operations import txn_response
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.connection import Connection
-from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.http2.stream import MAX_UNSENT_BYTES
 
@@ -72,8 +65,8 @@ NANOSECONDS_PER_ROW: Final = 2_000
 CALL_COST: Final = 20
 """The fixed cost of a range read, in rows."""
 
-KEYS_PER_PART: Final = 2 * ROWS_PER_TURN
-"""Maximum number of keys that are packed in one piece. A large key-value pair counts as several."""
+MAX_PAGE_ROWS: Final = 4 * ROWS_PER_TURN
+"""Maximum number of rows in a page while its turn has time left. A part of a stream has only `ROWS_PER_TURN`."""
 
 CLIENT_BYTES_PER_TURN: Final = 1 << 20
 """Approximate maximum size of the long replies to one client in one turn, in bytes."""
@@ -87,14 +80,8 @@ MAX_TURN_TIME: Final = MILLISECOND // 2
 CLIENT_CHECK_INTERVAL: Final = 2 * MILLISECOND
 """Interval of the checks for clients that have read their replies. It is used while all range reads wait for them."""
 
-MAX_PINNED_READS: Final = 8
-"""Maximum number of long reads at the same time. Each holds a pinned view of the table, and the rows found so far."""
-
-RANGE_TOO_LARGE: Final[Refusal] = (
-    Status.RESOURCE_EXHAUSTED,
-    f"ostraka: this range has more than {MAX_READ_BYTES >> 20} MiB of values: ask with a limit and without an order, "
-    "and continue after the last key",
-)
+MAX_LONG_READS: Final = 8
+"""Maximum number of long reads at the same time. Each holds the keys found so far."""
 
 
 class RangeReader:
@@ -110,7 +97,7 @@ class RangeReader:
         self._last_was_new = False  # True if the last piece was the first one of a new read.
         self._new_reads: Final = _ReadQueue()
         self._long_reads: Final = _ReadQueue()  # Reads that need more than one piece.
-        self._pinned_reads: Final[deque[_RangeRead]] = deque()  # Long reads that have started.
+        self._running: Final[deque[_RangeRead]] = deque()  # Long reads that have started.
         # After a streamed read has sent more bytes than this, it waits until its client has read them. 0: it waits
         # after each part, because the parts can be very large.
         self._max_unread_bytes: Final = (
@@ -119,12 +106,11 @@ class RangeReader:
 
     def answer(self, rpc: Rpc, query: Range) -> None:
         """Answer a range request."""
-        self._start(_RangeRead(self, rpc, query))
+        self._start(_RangeRead(self, rpc, query, False))
 
     def stream(self, rpc: Rpc, query: Range) -> None:
         """Answer with a stream of parts; with one part if only the count is requested, or another order of the keys."""
-        whole = query.count_only or query.sort_target != SortTarget.KEY
-        self._start((_SinglePartRead if whole else _StreamedRead)(self, rpc, query))
+        self._start(_RangeRead(self, rpc, query, True))
 
     def answer_txn(self, rpc: Rpc, txn: Txn) -> None:
         """Answer a read-only transaction."""
@@ -153,7 +139,7 @@ class RangeReader:
         self._turn_is_due = False
         self._new_reads.requeue_clients()
         self._long_reads.requeue_clients()
-        if self._new_reads.ready or self._long_reads.ready or self._pinned_reads:
+        if self._new_reads.ready or self._long_reads.ready or self._running:
             self._begin_turn()
             self._do_pieces()
         elif (self._new_reads or self._long_reads) and not self._check_is_due:
@@ -168,33 +154,32 @@ class RangeReader:
     def _do_pieces(self) -> None:
         """Do pieces of new and of long reads in alternation until the turn is used up."""
         while self._rows_left > 0:
-            if len(self._pinned_reads) < MAX_PINNED_READS and (long := self._long_reads.next()) is not None:
-                self._pinned_reads.append(long)
-            new = None if self._pinned_reads and self._last_was_new else self._new_reads.next()
+            if len(self._running) < MAX_LONG_READS and (long := self._long_reads.next()) is not None:
+                self._running.append(long)
+            new = None if self._running and self._last_was_new else self._new_reads.next()
             self._last_was_new = new is not None
             if new is not None:
                 self._do_piece(new, self._continue_later)
-            elif self._pinned_reads:
-                self._do_piece(self._pinned_reads.popleft(), self._pinned_reads.append)
+            elif self._running:
+                self._do_piece(self._running.popleft(), self._running.append)
             else:
                 return
 
     def _continue_later(self, reading: _RangeRead) -> None:
         """Continue this read in later turns.
 
-        If too many long reads have started, this one releases its view of the state, waits, and then starts again.
+        If too many long reads have started, this one drops its keys, waits, and then starts again.
         """
-        if len(self._pinned_reads) < MAX_PINNED_READS and not self._long_reads:
-            self._pinned_reads.append(reading)
+        if len(self._running) < MAX_LONG_READS and not self._long_reads:
+            self._running.append(reading)
         else:
             reading.restart()
             self._long_reads.add(reading)
 
     def _wait_for_client(self, reading: _RangeRead) -> None:
-        """Pause a streamed read until its client has read all sent parts. A paused read holds no view of the state."""
-
+        """Pause a streamed read until its client has read all sent parts."""
         reading.restart()
-        reading.call.on_drained = partial(self._resume, reading)
+        reading.call.on_drained, reading.call.on_cancel = partial(self._resume, reading), reading.cancel
 
     def _wait_for_memory(self, reading: _RangeRead) -> None:
         """Pause a read until the other large ones have ended. If it started again at once, none might ever end."""
@@ -308,10 +293,30 @@ UNCOUNTED: Final = "ostraka-uncounted"
 """Metadata of reads with a limit whose replies need no `count`. So the server need not read the rest of the range."""
 
 
+def counting_of(rpc: Rpc, usual: Counting) -> Counting:
+    return Counting.NEVER if UNCOUNTED in rpc.call.head.metadata else usual
+
+
+def send_part(rpc: Rpc, listing: Listing) -> int:
+    """Send the next part of a stream, if there is one, in either kind of keyspace. Returns its size.
+
+    Raises CallRefused if the clients have too many unread replies.
+    """
+    if not (keys := listing.take_part()):
+        return 0
+    call, unread, part = rpc.call, rpc.member.unread, pack_stream_part(keys)
+    if not unread.has_room(call, len(part)):
+        raise CallRefused(TOO_MANY_REQUESTS)
+    call.send(part)
+    if call.unsent:
+        unread.total += len(part)
+    return len(part)
+
+
 class _RangeRead:
     """One range read."""
 
-    def __init__(self, reader: RangeReader, rpc: Rpc, query: Range) -> None:
+    def __init__(self, reader: RangeReader, rpc: Rpc, query: Range, is_stream: bool) -> None:
         self.cost = 0  # The cost of the last piece, in rows.
         self.sent = 0  # Bytes of the parts that were sent since the read started or resumed.
         self.took: Duration = 0  # The time of all its pieces.
@@ -322,6 +327,10 @@ class _RangeRead:
         self._counts: Final = reader.counts
         self._rpc: Final = rpc
         self._query: Final = query
+        self._is_stream: Final = is_stream
+        self._has_sent = False  # True after the first part of a stream.
+        self._until: Instant = 0  # The time at which the present piece ends.
+        self._page_rows = 0  # The rows that the present page may still read.
         self._pieces = self._read()
 
     def do_piece(self) -> bool:
@@ -335,8 +344,13 @@ class _RangeRead:
             self.cancel()
             self._rpc.refuse(refusal)
             return False
+        self._until = self._member.host.clock.now() + MAX_TURN_TIME
         try:
             next(self._pieces)
+        except CallRefused as refused:
+            self.succeeded = False
+            self._rpc.refuse(refused.refusal)
+            return False
         except StopIteration as end:
             self.succeeded = isinstance(end.value, bytes)
             answer(self._rpc, end.value)
@@ -355,213 +369,101 @@ class _RangeRead:
         return access.read_refusal(self.call, self._query.key, self._query.range_end)
 
     def cancel(self) -> None:
-        """Release the view of the state, since the client has stopped waiting."""
+        """Drop the keys, since the client has stopped waiting."""
         self._pieces.close()
         self.share.clear()
 
     def restart(self) -> None:
-        """Release the view of the state. The next piece of this read is the first one again."""
+        """Drop the keys, so that the next piece is the first one again. A stream continues after its sent parts."""
         self.sent = 0
-        self.cancel()
-        self._pieces = self._read()
+        if not self._has_sent:
+            self.cancel()
+            self._pieces = self._read()
 
     def _read(self) -> Generator[None, None, bytes | Refusal]:
-        member, query = self._member, self._query
-        is_uncounted = query.limit > 0 and UNCOUNTED in self.call.head.metadata
-        is_cut_off = query.count_only or ends_at_limit(query)  # Otherwise, all keys are read anyway.
-        overview, counted = yield from self._count(query, is_cut_off and not is_uncounted)
-        if overview is None:
-            return SERVER_STOPPED
-        if is_uncounted:
-            counted = 0
-        revision, compacted = overview.revision, overview.compact_revision
-        # One scan of the present state always sees the state at one moment. A read at an old revision consists of many
-        # scans. It needs a pinned view, because the revision may be compacted between them.
-        table = member.group.table
-        past = query.range_end and 0 < query.revision < revision
-        pinned = _PinnedTable(member, query.revision) if past else None
-        visible = self._visible(pinned or table)
-        rows = self._rows_per_check(ROWS_PER_TURN // 4 if past else ROWS_PER_TURN)
+        if refused := range_error(self._query):
+            return refusal_of(refused)
         try:
-            pieces = read_in_pieces(visible, query, revision, compacted, rows, counted)
-            found = yield from self._collect(pieces)
-        finally:
-            if pinned is not None:
+            listing = yield from self._list(None)
+        except CallRefused as error:
+            if error.refusal != refusal_of(COMPACTED) or self._query.revision > 0 or self._is_stream:
+                raise error
+            # The client has named no revision, so a compaction must not fail its read, however often one happens.
+            group = self._member.group
+            pinned = group.pin()
+            try:
+                listing = yield from self._list(self._visible(PinnedHistory(group.table, pinned)))
+            finally:
                 pinned.release()
-        if isinstance(found, tuple):
-            return found
-        if isinstance(found, Failure):
-            return found.code, found.message
-        self.cost += min(found.count if counted is None else len(found.kvs), ROWS_PER_TURN)
-        # The fields of a Protobuf message may come in any order. Here the count comes before most of the keys.
-        pairs = deque(found.kvs)
-        first = member.packer.range_response(found.revision, _take_part(pairs), found.more, found.count)
-        if not pairs:
-            return first
-        found = RangeDone(revision)  # So each pair is freed once it is packed.
-        reply = BytesIO()  # Unlike `join`, it needs no second copy.
-        released = reply.write(first)
-        while pairs:
-            yield
-            reply.write(pack_more_keys(_take_part(pairs)))
-            if reply.tell() > released + MAX_UNUSED_BYTES:  # The reply is one block, which can't reuse the freed ones.
-                released = reply.tell()
+        released = 0
+        for size in listing.pack(self._member.packer.header(listing.revision)):
+            if size > released + MAX_UNUSED_BYTES:  # The reply is one block, which can't reuse the freed ones.
+                released = size
                 release_unused_memory()
-        return reply.getvalue()
+            yield
+        return pack_stream_part(listing.response) if self._is_stream else listing.response
 
-    def _rows_per_check(self, usual: int) -> int:
-        """The number of rows after which the read checks if its turn has time left."""
-        prefetcher = self._member.host.store.prefetcher
-        return COLD_ROWS if prefetcher is not None and prefetcher.is_cold(self.call.connection.now) else usual
+    def _list(self, pinned: TableView | None) -> Generator[None, None, Listing]:
+        """Read all pages, from the changing table or from a view of the present one. Raises CallRefused."""
+        status = self._status()
+        listing = Listing(self._query, status.revision, counting_of(self._rpc, Counting.FIRST), packs=True)
+        sends_parts = self._is_stream and listing.packs
+        while not listing.is_complete:
+            self._page_rows = ROWS_PER_TURN if sends_parts else MAX_PAGE_ROWS
+            listing.add(self._page(listing, status, pinned))
+            sent = send_part(self._rpc, listing) if sends_parts else 0
+            if sent:
+                self.sent, self._has_sent = self.sent + sent, True
+                note_long_reply(self.call)
+            elif not sends_parts and not self.share.add(listing.size - self.share.used):
+                raise CallRefused(RANGE_TOO_LARGE)
+            if sent or (not listing.is_complete and self._is_late()):
+                yield
+                status = self._status() if pinned is None else status
+        return listing
+
+    def _page(self, listing: Listing, status: DatabaseStatus, pinned: TableView | None) -> Page:
+        query, revision = listing.unread, max(self._query.revision, 0) or listing.revision
+        if refused := revision_error(revision, status.revision, status.compact_revision):
+            raise CallRefused(refused)
+        needs_counts = pinned is None and bool(query.range_end) and (query.count_only or revision < status.revision)
+        counts = self._counts.for_range(query, status) if needs_counts else None
+        table = pinned or self._visible(self._member.group.table)
+        reader = PageReader(table, status.revision, counts, self._take_rows(), self._more_rows)
+        page = reader.read(query, revision, listing.backwards, listing.packs)
+        if counts is None or not query.count_only:
+            self.cost += min(page.count, ROWS_PER_TURN)
+        return page
+
+    def _status(self) -> DatabaseStatus:
+        status: DatabaseStatus | None = self._member.query(ReadStatus())
+        if status is None:
+            raise CallRefused(SERVER_STOPPED)
+        return status
 
     def _visible(self, table: TableView) -> TableView:
         return without_hidden(table, self._member.group.query(ListDeletions()), with_gaps=True)
 
-    def _count(self, query: Range, is_needed: bool) -> Generator[None, None, tuple[DatabaseStatus | None, int | None]]:
-        """The present status of the store, and the number of keys in the range of this query.
+    def _is_late(self) -> bool:
+        return self._member.host.clock.now() >= self._until
 
-        The number is None if it is not needed, or if the keys must be read to count them.
-        """
-        clock = self._member.host.clock
-        until = clock.now() + MAX_TURN_TIME
-        rest, total, first_revision = query.key, 0, 0
-        while True:
-            overview: DatabaseStatus | None = self._member.query(ReadStatus())
-            if overview is None or not is_needed or not query.range_end or self._counts.has_hidden_keys(query):
-                return overview, None
-            revision = max(query.revision, 0) or overview.revision
-            if not query.key or revision_error(revision, overview.revision, overview.compact_revision):
-                return overview, None
-            count, rest = self._counts.count(rest, query.range_end, revision, overview.revision)
-            total, first_revision = total + count, first_revision or revision
-            if not rest:
-                if revision == first_revision:
-                    return overview, total
-                rest, total, first_revision = query.key, 0, 0  # Keys have changed. Now one step counts all blocks.
-            elif clock.now() >= until:
-                yield
-                until = clock.now() + MAX_TURN_TIME
+    def _more_rows(self) -> int:
+        return 0 if self._is_late() else self._take_rows()
 
-    def _collect(
-        self, pieces: Generator[int, None, RangeDone | Failure]
-    ) -> Generator[None, None, RangeDone | Failure | Refusal]:
-        """Return the result of all pieces, or a refusal if it is too large. Yields when a turn has no time left."""
-        clock = self._member.host.clock
-        until = clock.now() + MAX_TURN_TIME
-        while True:
-            try:
-                size = next(pieces)
-            except StopIteration as end:
-                found: RangeDone | Failure = end.value
-                return found
-            if not self.share.add(size - self.share.used):
-                return RANGE_TOO_LARGE
-            if clock.now() >= until:
-                yield
-                until = clock.now() + MAX_TURN_TIME
-
-
-class _SinglePartRead(_RangeRead):
-    """A range read whose reply is the only part of a stream."""
-
-    def _read(self) -> Generator[None, None, bytes | Refusal]:
-        found = yield from _RangeRead._read(self)
-        return pack_stream_part(found) if isinstance(found, bytes) else found
-
-
-class _StreamedRead(_RangeRead):
-    """A range read that sends its reply in parts, before it has read the whole range.
-
-    All parts show the keys at the same revision. So the read can release its view of the state between two parts, and
-    continue later with a new view.
-    """
-
-    def __init__(self, reader: RangeReader, rpc: Rpc, query: Range) -> None:
-        super().__init__(reader, rpc, query)
-        self._remaining = query  # The part of the range that has not been sent yet.
-        self._keys_sent = 0  # The number of keys that have been sent.
-        self._keys_left: int | None = None  # The number of keys in the remaining range, if it is known.
-        self._store_revision = 0  # The store's revision when the first part was read.
-
-    def _read(self) -> Generator[None, None, bytes | Refusal]:
-        member = self._member
-        overview, counted = yield from self._count(self._query, self._query.limit > 0 and not self._keys_sent)
-        if overview is None:
-            return SERVER_STOPPED
-        revision, compacted = overview.revision, overview.compact_revision
-        if not self._keys_sent:
-            self._store_revision, self._keys_left = revision, counted
-            self._remaining = msgspec.structs.replace(self._query, revision=max(self._query.revision, 0) or revision)
-        rest = self._remaining
-        if refused := revision_error(rest.revision, revision, compacted):
-            return refused.code, refused.message
-        table = member.group.table
-        if rest.revision == revision:
-            return (yield from self._send_all(current_rows(self._visible(table), rest.key, rest.range_end)))
-        pinned = _PinnedTable(member, rest.revision)
-        try:
-            rows = rows_at_revision(self._visible(pinned), rest.key, rest.range_end, rest.revision, with_gaps=True)
-            return (yield from self._send_all(rows))
-        finally:
-            pinned.release()
-
-    def _send_all(self, rows: Iterator[bytes]) -> Generator[None, None, bytes | Refusal]:
-        """Send these rows in parts, and return the last part."""
-        wanted = self._remaining.limit if self._remaining.limit > 0 else UNLIMITED_ROWS
-        pairs: list[KeyValue] = []
-        behind = 0  # Keys beyond the limit.
-        clock, interval = self._member.host.clock, self._rows_per_check(UNLIMITED_ROWS)
-        left, until = ROWS_PER_TURN, clock.now() + MAX_TURN_TIME
-        for number, row in enumerate(rows, 1):
-            if left <= 0 or (number % interval == 0 and clock.now() >= until):
-                ready = len(pairs) if row else len(pairs) - 1  # The last key must come with the header.
-                if ready > 0 and len(pairs) < wanted:
-                    if not self._send(pairs[:ready]):
-                        return TOO_MANY_REQUESTS
-                    wanted -= ready
-                    del pairs[:ready]
-                yield
-                left, until = ROWS_PER_TURN, clock.now() + MAX_TURN_TIME
-            left -= 1 + len(row) // BYTES_PER_ROW_COST
-            if not row:
-                continue  # A gap.
-            if len(pairs) < wanted:
-                pair = decode_pair(row)
-                pairs.append(msgspec.structs.replace(pair, value=b"") if self._query.keys_only else pair)
-            elif self._keys_left is None:
-                behind += 1
-            else:
-                behind = self._keys_left - len(pairs)
-                break
-        return self._last(pairs, behind)
-
-    def _send(self, pairs: list[KeyValue]) -> bool:
-        """Send a part that isn't the last one. Return False if the clients have too many unread replies."""
-        call, unread, part = self.call, self._member.unread, pack_stream_part(pack_more_keys(pairs))
-        if not unread.has_room(call, len(part)):
-            return False
-        call.send(part)
-        if call.unsent:
-            unread.total += len(part)
-            note_long_reply(call)
-        self.sent += len(part)
-        self._keys_sent += len(pairs)
-        self._keys_left = None if self._keys_left is None else self._keys_left - len(pairs)
-        limit = self._remaining.limit - len(pairs) if self._remaining.limit > 0 else 0
-        self._remaining = msgspec.structs.replace(self._remaining, key=pairs[-1].key + b"\0", limit=limit)
-        return True
-
-    def _last(self, pairs: list[KeyValue], behind: int) -> bytes:
-        """The last part of the reply. Only this part has the fields `more` and `count` of the whole range."""
-        more, count = behind > 0, self._keys_sent + len(pairs) + behind
-        return pack_stream_part(self._member.packer.range_response(self._store_revision, pairs, more, count))
+    def _take_rows(self) -> int:
+        """The number of rows after which the page checks again if its turn has time left."""
+        prefetcher = self._member.host.store.prefetcher
+        is_cold = prefetcher is not None and prefetcher.is_cold(self.call.connection.now)
+        rows = min(COLD_ROWS if is_cold else ROWS_PER_TURN, self._page_rows)
+        self._page_rows -= rows
+        return rows
 
 
 class _TxnRead(_RangeRead):
     """A read-only transaction, which is done in one piece."""
 
     def __init__(self, reader: RangeReader, rpc: Rpc, txn: Txn) -> None:
-        super().__init__(reader, rpc, Range(b""))
+        super().__init__(reader, rpc, Range(b""), False)
         self._txn: Final = txn
 
     def _permission_refusal(self, access: AccessControl) -> Refusal | None:
@@ -574,43 +476,3 @@ class _TxnRead(_RangeRead):
         if found is None:
             return SERVER_STOPPED
         return refusal_of(found) if type(found) is Failure else txn_response(self._member.packer, found)
-
-
-def _take_part(pairs: deque[KeyValue]) -> list[KeyValue]:
-    """Remove and return the first pairs, as many as are packed in one piece."""
-    part: list[KeyValue] = []
-    left = KEYS_PER_PART
-    while left > 0 and pairs:
-        part.append(pair := pairs.popleft())
-        left -= 1 + (len(pair.key) + len(pair.value)) // BYTES_PER_ROW_COST
-    return part
-
-
-class _PinnedTable:
-    """A pinned view of the table at one moment, for reads at an old revision."""
-
-    def __init__(self, member: Member, revision: int) -> None:
-        self._member: Final = member
-        self._revision: Final = revision
-        self._table: Final = member.group.table
-        self._rows: Final = member.group.pin()
-        self._values: Final = member.group.pin()  # One view can't do two scans at the same time.
-
-    def get(self, key: bytes) -> bytes | None:
-        """A row of the history. Such rows never change, so the pinned view is needed only for deleted rows."""
-        found = self._table.get(key)
-        if found is not None or self._has_revision():  # A scan for a removed row skips all removed rows after it.
-            return found
-        return next((value for _, value in self._values.scan(key, key + b"\0")), None)
-
-    def _has_revision(self) -> bool:
-        """True if the table itself still has all rows of the revision."""
-        group = self._member.group
-        return group.table is self._table and bool(group.query(ReadStatus()).compact_revision <= self._revision)
-
-    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[Pair]:
-        return self._rows.scan(start, stop, reverse)
-
-    def release(self) -> None:
-        self._rows.release()
-        self._values.release()

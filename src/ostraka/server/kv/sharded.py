@@ -16,11 +16,12 @@ from ostraka.database.commands import (
     Failure,
     Put,
     PutDone,
-    RangeDone,
+    Range,
     Txn,
     TxnDone,
 )
 from ostraka.database.error_messages import PERMISSION_DENIED, SESSION_UNKNOWN
+from ostraka.database.ranges.listing import Counting
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
@@ -28,14 +29,14 @@ from ostraka.node.keyspaces.read_rounds import ReadRounds, Round
 from ostraka.node.keyspaces.routes import MUST_WAIT, Done
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
-from ostraka.server.kv.ranges import UNCOUNTED
+from ostraka.server.kv.ranges import counting_of
 from ostraka.server.kv.sharded_commands import caller_of, work_of
 from ostraka.server.kv.sharded_pages import stream_pages
 from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
-from ostraka.sharding.commands import FoundKeys, ReadKeys, SessionRequest, Snapshot
+from ostraka.sharding.commands import FoundKeys, ReadKeys, SessionRequest, Snapshot, Timestamp
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
 from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.routing import owner_of
@@ -72,8 +73,8 @@ class ShardedKV(KeyspaceKV):
             whole = yield from self._read_snapshot(rpc, read)
             return pack_stream_part(whole) if isinstance(whole, bytes) else whole
         # A read of the first key checks the permissions and the revision, and chooses the snapshot.
-        first = Read(read.key, read.revision, read.serializable, None)
-        found = yield from reply_of(rpc, query, self._reading(rpc, first))
+        first = partial(rpc.sharded.coordinator.read, Range(read.key, revision=read.revision))
+        found = yield from reply_of(rpc, query, self._reading(rpc, read, first))
         if isinstance(found, Failure):
             return found
         return (yield from stream_pages(rpc, rpc.keyspace.packer, query, found.revision))
@@ -160,23 +161,23 @@ class ShardedKV(KeyspaceKV):
                 rpc.call.abort(unexpected)
 
     def _read_snapshot(self, rpc: Rpc, read: Read) -> Steps[Result]:
-        return coordinate(rpc, read.as_range, self._reading(rpc, read), response_of)
+        def packed(at: Timestamp) -> Work[bytes | Failure]:
+            counting = counting_of(rpc, Counting.LAST)
+            return rpc.sharded.coordinator.read_packed(read.as_range(), at, counting, header)
 
-    def _reading(self, rpc: Rpc, read: Read) -> Callable[[int], Work[RangeDone | Failure]]:
+        def header(revision: int) -> bytes:
+            return rpc.keyspace.packer.header(revision)
+
+        return coordinate(rpc, read.as_range, self._reading(rpc, read, packed), lambda _, response: response)
+
+    def _reading(self, rpc: Rpc, read: Read, read_at: Callable[[Timestamp], Work[Any]]) -> Callable[[int], Work[Any]]:
         """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable.
 
         They need a fresh snapshot even at an old revision, because the header shows the present one.
         """
-        keyspace, query = rpc.sharded, read.as_range()
         may_be_old = read.serializable if rpc.level is None else rpc.level.consistency is Consistency.EVENTUAL
-        counts = UNCOUNTED not in rpc.call.head.metadata
-        at = (max(query.revision, 0) or KNOWN) if may_be_old else 0
-
-        def begin(version: int) -> Work[RangeDone | Failure]:
-            coordinator = keyspace.coordinator
-            return permitted(coordinator.ledger, version, coordinator.read(query, at, counts), may_be_old)
-
-        return begin
+        at = (max(read.revision, 0) or KNOWN) if may_be_old else 0
+        return lambda version: permitted(rpc.sharded.coordinator.ledger, version, read_at(at), may_be_old)
 
 
 def _read_keys(group: GroupId, points: _Points, snapshot: Snapshot, done: Done) -> None:

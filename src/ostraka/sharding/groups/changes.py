@@ -8,6 +8,7 @@ from typing import Final
 
 from ostraka.database import mvcc
 from ostraka.database.commands import HistoryPage, KeyValue, Range, RangeDone, ReadHistory
+from ostraka.database.ranges.listing import read_range
 from ostraka.model.machine import Change, TableView
 from ostraka.sharding.commands import ReadChanges, Timestamp
 from ostraka.sharding.groups.locks import contains
@@ -78,7 +79,7 @@ def read_changes(
 
 
 def _previous(table: TableView, pair: KeyValue, compacted: Timestamp) -> KeyValue | None:
-    found = mvcc.read(table, Range(pair.key, revision=pair.mod_revision - 1), pair.mod_revision, compacted)
+    found = read_range(table, Range(pair.key, revision=pair.mod_revision - 1), pair.mod_revision, compacted)
     return found.kvs[0] if isinstance(found, RangeDone) and found.kvs else None
 
 

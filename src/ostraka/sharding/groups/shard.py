@@ -35,7 +35,8 @@ from ostraka.database.commands import (
     Response,
 )
 from ostraka.database.digest import TrackedTable
-from ostraka.database.key_counts import KeyCounts
+from ostraka.database.ranges.key_counts import KeyCounts
+from ostraka.database.ranges.pages import PageReader
 from ostraka.database.results import ResultBudget
 from ostraka.database.txn import holds
 from ostraka.model.ids import GroupId, Index
@@ -64,7 +65,9 @@ from ostraka.sharding.commands import (
     ExecuteWithinLimits,
     Floor,
     FoundAt,
+    FoundBackwards,
     FoundKeys,
+    FoundPacked,
     Freeze,
     Frozen,
     GroupLoad,
@@ -113,7 +116,6 @@ from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
 from ostraka.sharding.groups.overlay import Overlay
-from ostraka.sharding.groups.pages import read_and_unread, scan_page
 from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_older_versions, read_versions
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
@@ -302,15 +304,17 @@ class Shard(GroupMachine):
             return refused
         if timestamp < self._state.compacted:
             return error_messages.COMPACTED
-        if query.count_only:
-            self._counts = self._counts or KeyCounts()
-            end = keys.end or mvcc.OPEN_END
-            count, rest = self._counts.count(self._table, keys.start, end, timestamp, self._newest)
-            found = FoundAt((), count, (), rest)
-        else:
-            found = scan_page(self._table, ask, self._newest, MAX_ROWS_TO_READ)
-        holders = self._locks.writers(read_and_unread(keys, found)[0])
-        return msgspec.structs.replace(found, holders=tuple(sorted(holders)))
+        if query.range_end and (query.count_only or timestamp < self._newest):
+            self._counts = self._counts or KeyCounts(self._newest)
+            self._counts.note_compaction(self._state.compacted)
+        reader = PageReader(self._table, self._newest, self._counts, MAX_ROWS_TO_READ)
+        page = reader.read(query, timestamp, ask.backwards, ask.packs)
+        if page.bound:
+            keys = KeyRange(page.bound, keys.end) if ask.backwards else KeyRange(keys.start, page.bound)
+        holders = tuple(sorted(self._locks.writers(keys)))
+        if page.packed:
+            return FoundPacked((), page.count, holders, page.bound, page.packed)
+        return (FoundBackwards if ask.backwards else FoundAt)(tuple(page.pairs), page.count, holders, page.bound)
 
     def _unchanged_since(self, key: bytes, timestamp: Timestamp, keys_only: bool) -> FoundAt | None:
         """A fast path for the most frequent query: one key, whose newest version is not later than the timestamp."""

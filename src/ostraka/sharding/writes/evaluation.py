@@ -31,6 +31,7 @@ from ostraka.database.error_messages import LEASE_NOT_FOUND, RESULTS_TOO_LARGE
 from ostraka.database.etcd_enums import CompareTarget
 from ostraka.database.lease import row_key
 from ostraka.database.mvcc import OPEN_END, append_change, is_point_read, put_error
+from ostraka.database.ranges.listing import size_of
 from ostraka.database.results import ResultBudget
 from ostraka.model.ids import GroupId
 from ostraka.sharding import footprints
@@ -48,7 +49,7 @@ from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.execution import as_txn, execute, is_blind, response_to
 from ostraka.sharding.groups.locks import contains, merged, overlaps_any
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
-from ostraka.sharding.read_memory import Share, size_of
+from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE, fresh_snapshot, read_keys, read_snapshot
 from ostraka.sharding.routing import keys_of, owner_of, parts_of
 from ostraka.sharding.steps import Ask, Work

@@ -9,13 +9,16 @@ a key updates one block. The count of a range is then the sum of its blocks, plu
 A block's size holds for all revisions since its last creation or deletion. For an earlier revision, the block is read
 once, and the result is cached for the next pages of the same list.
 
+The blocks also shorten reads at an earlier revision. Deleted keys keep their rows until a compaction, and such a read
+needs these rows only in the blocks that have changed since its revision.
+
 The blocks are only in memory, and differ between replicas. So no command may depend on them.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from ostraka.database import mvcc
@@ -51,7 +54,8 @@ class _Scan(NamedTuple):
 class KeyCounts:
     """The blocks of one table. Its owner reports each creation and deletion, or replaces this object."""
 
-    def __init__(self) -> None:
+    def __init__(self, newest: int) -> None:
+        """`newest`: the table has no later change."""
         # The first possible present row of each block, in order. The last block only marks the end of all keys.
         self._starts = list(mvcc.present_rows(b"", mvcc.OPEN_END))
         self._sizes = [0, 0]
@@ -59,7 +63,8 @@ class KeyCounts:
         self._earlier: Final[dict[bytes, dict[int, int]]] = {}  # Counts before `_since`, by block and revision.
         self._cached = 0  # The number of counts that were added to `_earlier`.
         self._newest_cached = 0  # Their highest revision.
-        self._blocks_after_joining = 2
+        self._last_change = newest  # No key was created or deleted after this revision.
+        self._compacted = 0
 
     def note_changes(self, changes: Sequence[Change]) -> None:
         """Report the changes of an entry."""
@@ -74,27 +79,84 @@ class KeyCounts:
         block = bisect_right(self._starts, b"c" + key) - 1
         self._sizes[block] += difference
         self._since[block] = max(self._since[block], revision)
+        self._last_change = max(self._last_change, revision)
         if revision <= self._newest_cached:  # A data group may write a transaction after a later one.
             self._earlier.pop(self._starts[block], None)
 
-    def count(self, table: TableView, key: bytes, range_end: bytes, revision: int, newest: int) -> tuple[int, bytes]:
-        """Count the keys of a range at a readable revision. `newest`: the table has no later change.
+    def note_compaction(self, compacted: int) -> None:
+        """Report the compact revision. Blocks that are empty since then are joined to others: queues leave many."""
+        if compacted <= self._compacted:
+            return
+        starts, sizes, since = self._starts[:1], self._sizes[:1], self._since[:1]
+        for start, size, revision in zip(self._starts[1:], self._sizes[1:], self._since[1:], strict=True):
+            is_useless = since[-1] == _UNCOUNTED if revision == _UNCOUNTED else size == 0 and revision <= compacted
+            if is_useless and start != self._starts[-1]:
+                self._earlier.pop(start, None)
+            else:
+                starts.append(start)
+                sizes.append(size)
+                since.append(revision)
+        self._starts, self._sizes, self._since, self._compacted = starts, sizes, since, compacted
 
-        Reads only a few blocks. Returns the number, and the key at which the uncounted rest begins, or else b"".
+    def note_skipped(self, table: TableView, start: bytes, stop: bytes, revision: int, skipped: int) -> None:
+        """Report the useless rows of `scans`. If they are many, their blocks are counted, for the next read."""
+        while start < stop and skipped >= BLOCK_KEYS // 4:
+            block = bisect_right(self._starts, start) - 1
+            end = min(stop, self._starts[block + 1])
+            if self._size_at(block, revision) is None:
+                scan = _scan_versions(table, start, end, revision, BLOCK_KEYS)
+                self._keep(block, start, scan, revision, scan.rows >= MIN_BLOCK_KEYS)
+                end = scan.end
+            start = end
+
+    def scans(
+        self, table: TableView, start: bytes, stop: bytes, revision: int, reverse: bool
+    ) -> Iterator[Iterator[tuple[bytes, bytes]]]:
+        """The parts of `mvcc.scan_last_changes`, without most keys that did not exist at this revision."""
+        first, last = bisect_right(self._starts, start) - 1, bisect_left(self._starts, stop) - 1
+        block, step = (last, -1) if reverse else (first, 1)
+        most = BLOCKS_PER_SUM  # The blocks of one scan. A page must not look at all blocks of a long range.
+        while first <= block <= last:
+            began, kinds = block, self._kinds_of_rows(block, revision)
+            while (
+                first <= block <= last and abs(block - began) < most and self._kinds_of_rows(block, revision) == kinds
+            ):
+                block += step
+            low, high = (block + 1, began + 1) if reverse else (began, block)
+            begin, end = max(start, self._starts[low]), min(stop, self._starts[high])
+            if kinds == "cd":
+                yield mvcc.scan_last_changes(table, begin, end, reverse)
+            elif kinds == "c":
+                yield table.scan(begin, end, reverse)
+            most += high - low
+
+    def _kinds_of_rows(self, block: int, revision: int) -> str:
+        """The kinds of rows of `mvcc` that a read of this block needs."""
+        if self._size_at(block, revision) == 0:
+            return ""
+        return "c" if min(self._since[block], self._last_change) <= revision else "cd"
+
+    def _size_at(self, block: int, revision: int) -> int | None:
+        """The number of a block's keys at a revision, if it is known."""
+        if self._since[block] <= revision:
+            return self._sizes[block]
+        return self._earlier.get(self._starts[block], {}).get(revision)
+
+    def count(self, table: TableView, start: bytes, stop: bytes, revision: int) -> tuple[int, bytes]:
+        """Count the keys between two present rows at a readable revision.
+
+        Reads only a few blocks. Returns the number, and the row at which the uncounted rest begins, or else b"".
         """
-        if len(self._starts) > 2 * self._blocks_after_joining:
-            self._join_empty_blocks()
-        start, stop = mvcc.present_rows(key, range_end)
         total = rows = 0
         while start < stop:
             if rows > 2 * BLOCK_KEYS:  # One end alone never has more. So one call is enough if the blocks are known.
-                return total, start[1:]
+                return total, start
             block = bisect_right(self._starts, start) - 1
             if self._starts[block] == start:
                 known, block = self._sum_known(block, bisect_right(self._starts, stop) - 1, revision)
                 total, start = total + known, self._starts[block]
             if start < stop:
-                scan = self._read_block(table, block, start, stop, revision, newest)
+                scan = self._read_block(table, block, start, stop, revision)
                 total, rows, start = total + scan.found, rows + scan.rows, scan.end
         return total, b""
 
@@ -107,19 +169,14 @@ class KeyCounts:
                 if max(since[block:after]) <= revision:
                     total, block = total + sum(sizes[block:after]), after
                     continue
-            if since[block] <= revision:
-                total += sizes[block]
-            elif (cached := self._earlier.get(self._starts[block], {}).get(revision)) is not None:
-                total += cached
-            else:
+            if (size := self._size_at(block, revision)) is None:
                 break
-            block += 1
+            total, block = total + size, block + 1
         return total, block
 
-    def _read_block(self, table: TableView, block: int, start: bytes, stop: bytes, revision: int, newest: int) -> _Scan:
+    def _read_block(self, table: TableView, block: int, start: bytes, stop: bytes, revision: int) -> _Scan:
         """Count the next keys of a block, and keep the result if that saves later work."""
-        begin, end = self._starts[block : block + 2]
-        stop, since = min(stop, end), min(self._since[block], newest)
+        stop, since = min(stop, self._starts[block + 1]), min(self._since[block], self._last_change)
         is_large = self._since[block] == _UNCOUNTED or self._sizes[block] > 2 * BLOCK_KEYS
         max_rows = BLOCK_KEYS if is_large else 2 * BLOCK_KEYS
         if since <= revision and isinstance(table, Table):  # It counts without reading values.
@@ -127,14 +184,18 @@ class KeyCounts:
             scan = _Scan(upto, min(size + 1, max_rows), size, since, size)
         else:
             scan = _scan_versions(table, start, stop, revision, max_rows)
-        is_whole = start == begin and scan.end == end
-        if is_whole or scan.end < stop or (is_large and scan.rows >= MIN_BLOCK_KEYS):
-            if not is_whole:
-                block = self._divide(block, start, scan.end)
-            self._sizes[block], self._since[block] = scan.size, scan.since
-            if revision < scan.since:
-                self._cache(start, revision, scan.found)
+        self._keep(block, start, scan, revision, scan.end < stop or (is_large and scan.rows >= MIN_BLOCK_KEYS))
         return scan
+
+    def _keep(self, block: int, start: bytes, scan: _Scan, revision: int, may_divide: bool) -> None:
+        """Keep the result of a scan of the whole block, or make a block of the scanned part."""
+        if self._starts[block : block + 2] != [start, scan.end]:
+            if not may_divide:
+                return
+            block = self._divide(block, start, scan.end)
+        self._sizes[block], self._since[block] = scan.size, scan.since
+        if revision < scan.since:
+            self._cache(start, revision, scan.found)
 
     def _divide(self, block: int, start: bytes, stop: bytes) -> int:
         """Divide a block into uncounted ones. Returns the one with these bounds."""
@@ -154,31 +215,17 @@ class KeyCounts:
         self._cached += 1
         self._newest_cached = max(self._newest_cached, revision)
 
-    def _join_empty_blocks(self) -> None:
-        """Join each empty block to the one before it, and uncounted blocks to each other. Queues leave many behind."""
-        starts, sizes, since = self._starts[:1], self._sizes[:1], self._since[:1]
-        for start, size, revision in zip(self._starts[1:], self._sizes[1:], self._since[1:], strict=True):
-            is_useless = since[-1] == _UNCOUNTED if revision == _UNCOUNTED else size == 0
-            is_cached = start in self._earlier or starts[-1] in self._earlier
-            if is_useless and not is_cached and start != self._starts[-1]:
-                since[-1] = max(since[-1], revision)
-            else:
-                starts.append(start)
-                sizes.append(size)
-                since.append(revision)
-        self._starts, self._sizes, self._since = starts, sizes, since
-        self._blocks_after_joining = len(starts)
-
 
 def _scan_versions(table: TableView, start: bytes, stop: bytes, revision: int, max_rows: int) -> _Scan:
     """Count by the last change of each key, also of deleted keys."""
     rows = size = since = found = 0
-    for row in mvcc.last_changes(table, start[1:], stop[1:] or mvcc.OPEN_END):
+    last = mvcc.last_change_id(revision)
+    for _, row in mvcc.scan_last_changes(table, start, stop, False):
         pair = mvcc.decode_pair(row)
         if rows >= max_rows:
             return _Scan(b"c" + pair.key, rows, size, since, found)
         exists = pair.version > 0
         changed = pair.create_revision if exists else pair.mod_revision
         rows, size, since = rows + mvcc.row_cost(row), size + exists, max(since, changed)
-        found += exists if changed <= revision else mvcc.pair_at_revision(table, row, revision) is not None
+        found += exists if changed <= revision else mvcc.existing_row_upto(table, row, last) is not None
     return _Scan(stop, rows, size, since, found)

@@ -1,0 +1,7 @@
+"""Range reads, for both kinds of keyspace.
+
+`pages` reads a bounded part of a range from one table, and `key_counts` saves it from reading keys only to count or
+skip them. `listing` chooses the next page, and combines the pages to a result. A keyspace only fetches the pages.
+
+Reasons: docs/decisions/0050-ranges-are-read-in-pages.md.
+"""

@@ -1,0 +1,161 @@
+"""One page of a range in one table: its first or last keys at a revision, or their number.
+
+A page holds no view of the table, so the table may change between two pages of a read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka.database.commands import KeyValue, Range
+from ostraka.database.etcd_enums import SortTarget
+from ostraka.database.mvcc import (
+    UNLIMITED_ROWS,
+    change_id_of,
+    decode_pair,
+    existing_row_upto,
+    is_filtered,
+    last_change_id,
+    matches_filters,
+    pair_offset,
+    present_rows,
+    row_cost,
+    scan_last_changes,
+)
+from ostraka.database.ranges.key_counts import KeyCounts
+from ostraka.database.ranges.order import ends_at_limit, has_surplus, sort
+from ostraka.database.stored_pairs import add_stored_key
+from ostraka.model.machine import TableView
+
+LOOKUP_COST: Final = 3
+"""The cost of finding an earlier version of a key, in rows of a scan."""
+
+_PRESENT: Final = ord("c")
+_Rows = Iterator[tuple[bytes, bytes]]
+
+
+class Page:
+    """A part of a range. It has either `pairs` or `packed` keys, or only their number."""
+
+    def __init__(self, pairs: list[KeyValue], packed: bytes, count: int, bound: bytes) -> None:
+        self.pairs: Final = pairs  # At least those that can be within the limit, and one more.
+        self.packed: Final = packed  # The keys within the limit, as fields of a `RangeResponse`.
+        self.count: Final = count  # The number of all keys in this part.
+        self.bound: Final = bound  # The start of the unread part, or its end if read backwards. Empty: none is left.
+
+
+class PageReader:
+    """Reads pages from the present state of a table."""
+
+    def __init__(
+        self,
+        table: TableView,
+        newest: int,
+        counts: KeyCounts | None = None,
+        max_rows: int = UNLIMITED_ROWS,
+        more_rows: Callable[[], int] = lambda: 0,
+    ) -> None:
+        """`newest`: the table has no later change. Without `counts`, all keys and deleted keys are read.
+
+        A page ends after `max_rows`, unless `more_rows` then allows further ones. A large row counts as several.
+        """
+        self._table: Final = table
+        self._newest: Final = newest
+        self._counts: Final = counts
+        self._max_rows: Final = max_rows
+        self._more_rows: Final = more_rows
+
+    def read(self, query: Range, revision: int, backwards: bool, packs: bool) -> Page:
+        """The first page of a valid query at a readable revision. `packs` needs a query that `is_as_stored`."""
+        counts, keys = self._counts, _PageBuilder(query, backwards, packs)
+        last = last_change_id(revision) if revision < self._newest else b""
+        if not query.range_end:
+            row = self._table.get(b"c" + query.key)
+            if last:
+                row = existing_row_upto(self._table, row or self._table.get(b"d" + query.key), last)
+            if row:
+                keys.add(row)
+            return keys.page(b"")
+        start, stop = present_rows(query.key, query.range_end)
+        if start >= stop:
+            return keys.page(b"")
+        if query.count_only and counts is not None:
+            count, rest = counts.count(self._table, start, stop, revision)
+            return Page([], b"", count, rest[1:])
+        name, skipped = self._collect(self._scan(start, stop, revision, backwards), last, keys)
+        bound = b"c" + name[1:] + (b"" if backwards else b"\0")
+        if not name or not start < bound < stop:
+            bound = b""
+        if skipped and counts is not None:
+            start, stop = (bound or start, stop) if backwards else (start, bound or stop)
+            counts.note_skipped(self._table, start, stop, revision, skipped)
+        return keys.page(bound[1:])
+
+    def _collect(self, rows: _Rows, last: bytes, keys: _PageBuilder) -> tuple[bytes, int]:
+        """Fill a page. Returns the name of its last row if rows may follow, and the number of skipped rows."""
+        left, skipped, is_past = self._max_rows, 0, bool(last)
+        for name, row in rows:
+            left -= row_cost(row)
+            if is_past and change_id_of(row) > last:
+                row = existing_row_upto(self._table, row, last) or b""
+                left -= LOOKUP_COST + row_cost(row)
+            elif is_past and name[0] != _PRESENT:
+                row = b""
+            if len(row) == 0:
+                skipped += 1
+            elif not keys.add(row):
+                return name, skipped
+            if left <= 0:
+                left = self._more_rows()
+                if left <= 0:
+                    return name, skipped
+        return b"", skipped
+
+    def _scan(self, start: bytes, stop: bytes, revision: int, backwards: bool) -> _Rows:
+        """The last changes of at least those keys that existed at the revision."""
+        if revision >= self._newest:
+            return self._table.scan(start, stop, backwards)
+        if self._counts is None:
+            return scan_last_changes(self._table, start, stop, backwards)
+        return chain.from_iterable(self._counts.scans(self._table, start, stop, revision, backwards))
+
+
+class _PageBuilder:
+    """The keys of a page while it is read."""
+
+    def __init__(self, query: Range, backwards: bool, packs: bool) -> None:
+        self._query: Final = query
+        self._packs: Final = packs
+        self._only_counts: Final = query.count_only
+        self._limit: Final = query.limit
+        self._wanted: Final = query.limit if ends_at_limit(query, backwards) else UNLIMITED_ROWS
+        self._is_filtered: Final = is_filtered(query)
+        self._has_values: Final = not query.keys_only or query.sort_target == SortTarget.VALUE
+        self._pairs: Final[list[KeyValue]] = []
+        self._parts: Final[list[bytes]] = []
+        self._count = 0
+
+    def add(self, row: bytes) -> bool:
+        """Add an existing key. Returns False if it is beyond the limit, so that the page is complete."""
+        self._count += 1
+        if self._only_counts:
+            return True
+        if self._packs:
+            if self._count <= self._wanted:
+                add_stored_key(self._parts, row, pair_offset(row), self._has_values)
+            return self._count <= self._wanted
+        pair, pairs = decode_pair(row), self._pairs
+        if not self._is_filtered or matches_filters(self._query, pair):
+            pairs.append(pair if self._has_values else replace(pair, value=b""))
+            if has_surplus(self._limit, pairs):
+                sort(self._query, pairs)
+        return len(pairs) <= self._wanted
+
+    def page(self, bound: bytes) -> Page:
+        if 0 < self._limit < len(self._pairs) - 1:
+            sort(self._query, self._pairs)
+        return Page(self._pairs, b"".join(self._parts), self._count, bound)

@@ -94,6 +94,7 @@ fix: install
 # The tables of docs/performance.md and docs/scaling.md. The scripts' defaults measure longer.
 bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/run.py --rounds 3 --seconds 1.5 --slices 3 --uncompiled-rows put-1,put-64,get-64
+	$(COMPILED)/bin/python benchmarks/operations.py
 	$(COMPILED)/bin/python benchmarks/transactions.py --rounds 3 --seconds 1.5 --touched 2 --contention low
 	$(COMPILED)/bin/python benchmarks/sharded_writes.py
 	$(COMPILED)/bin/python benchmarks/ledger.py

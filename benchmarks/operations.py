@@ -1,127 +1,101 @@
-"""Compares the latency of each operation with etcd's, for a single caller, at the leader and at a follower.
+"""Compares the CPU time of each kind of operation with etcd's, in the default keyspace and in a sharded one.
 
-    build/compiled/bin/python benchmarks/operations.py [--calls 200] [--keys 100000]
+    build/compiled/bin/python benchmarks/operations.py [--rows lists backup] [--systems etcd default]
 
-It also reads long lists by pages. Both clusters have three members that sync their disks, and the same client
-(`ostraka.client`). The results are medians in ms.
+Three clusters of three members take turns. etcd's Go client does a fixed amount of each operation: see
+load/operations.go. A row has the CPU time of the members and their child processes until they are idle again, so it
+includes postponed work. The time that an idle cluster would have used meanwhile is subtracted. The first three rows
+write the data for the others, and always run.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import statistics
-import sys
+import subprocess
 import time
-from collections.abc import Awaitable, Callable
-from pathlib import Path
+from contextlib import ExitStack
 
-from versus.cluster import Cluster, System
-from versus.main import REPOSITORY, find_etcd, find_ostraka, positive_int, refuse_memory
-from versus.usage import describe_machine
+from versus.cluster import Cluster
+from versus.driver import POSTPONED_WITHIN, Driver, build
+from versus.main import REPOSITORY, find_etcd, find_ostraka, refuse_memory
+from versus.usage import await_idle, describe_machine, idle_cpu_us_per_second, node_cpu_us
 
-from ostraka.client import AsyncClient, Get, Put, Version
+WRITING_ROWS = {
+    "objects": "20,000 new objects of 3 kB, as Kubernetes writes them",
+    "txn-puts": "1,000 transactions of 100 puts",
+    "updates": "10,000 updates of the objects",
+}
+ROWS = WRITING_ROWS | {
+    "slow-updates": "1,000 updates, at only 200 a second",
+    "lists": "10 lists of the objects, in pages of 500",
+    "older-lists": "the same at the revision before the updates",
+    "keys-only": "10 lists of 100,000 keys without values",
+    "counts": "50 counts of 100,000 keys",
+    "txn-gets": "1,000 transactions of 100 gets",
+    "watches": "300 watches resume 120,000 changes back",
+    "lock": "a lock passes 500 times among 50 clients",
+    "backup": "a backup",
+    "deletion": "a deletion of 100,000 keys",
+    "compaction": "a compaction of all this",
+}
+SYSTEMS = ("etcd", "default", "sharded")
+SPLITS = (
+    "/pods/13",
+    "/pods/26",
+    "/small/",
+    "/small/033",
+    "/small/066",
+)  # Each of three groups has a third of the keys.
+COMPACTS_WITHIN = 8.0  # Seconds. A sharded keyspace answers at once, and begins after five.
 
-Results = dict[str, tuple[float, ...]]
-"""For each operation the milliseconds at the leader and at a follower, or another result."""
 
-VALUE = bytes(256)
-PAGE = 500
+class Measured:
+    """One of the clusters."""
+
+    def __init__(self, cluster: Cluster, driver: Driver, is_sharded: bool) -> None:
+        self.nodes, self.driver, self.options = cluster.nodes, driver, ["-untuned"]
+        if is_sharded:
+            create = [cluster.system.command[0], "keyspace", "create", "k", "--sharded", "--groups", "3"]
+            create += ["--split", *SPLITS, "--endpoints", cluster.nodes[0].client_url]
+            subprocess.run(create, check=True, capture_output=True)
+            self.options.append("-keyspace=k")
+        await_idle(self.nodes, POSTPONED_WITHIN)
+        self.idle_us = sum(idle_cpu_us_per_second(self.nodes))
+
+    def cpu_seconds(self, row: str) -> float:
+        before, began = sum(map(node_cpu_us, self.nodes)), time.monotonic()
+        revision = int(self.driver.ask(self.nodes, "operation", f"-operation={row}", *self.options))
+        if row == "txn-puts":
+            self.options.append(f"-older={revision}")
+        time.sleep(COMPACTS_WITHIN if row == "compaction" else 0)
+        await_idle(self.nodes, POSTPONED_WITHIN)
+        return (sum(map(node_cpu_us, self.nodes)) - before - self.idle_us * (time.monotonic() - began)) / 1e6
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--calls", type=positive_int, default=200, help="of each kind (200)")
-    parser.add_argument("--keys", type=positive_int, default=100_000, help="of the list that is read (100,000)")
+    parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="ratios refer to the first")
     options = parser.parse_args()
-    disk = REPOSITORY / "build" / "bench"
-    disk.mkdir(parents=True, exist_ok=True)
-    refuse_memory(disk)
-    etcd, ostraka = (asyncio.run(measured(system, disk, options)) for system in (find_etcd(), find_ostraka()))
-    print(f"{describe_machine(disk)}\n\n| | etcd: leader / follower | ostraka |\n|---|---:|---:|")
-    for name, times in etcd.items():
-        print(f"| {name} | {shown(times)} | {shown(ostraka[name])} |")
-    return 0
-
-
-def shown(times: tuple[float, ...]) -> str:
-    return " / ".join(f"{each:.2f}" for each in times)
-
-
-async def measured(system: System, disk: Path, options: argparse.Namespace) -> Results:
-    """The results of one system."""
-    with Cluster(system, disk) as cluster:
-        clients = [AsyncClient([node.client_url], timeout=60) for node in cluster.nodes]
-        said = [await client.status() for client in clients]
-        leader = next(place for place, status in enumerate(said) if status.leader == status.member)
-        asked, elsewhere = (clients[leader], clients[leader - 1]), clients[leader - 2]
-        results: Results = {}
-        await fill(elsewhere, "some/", 1000)
-        by_place = [await operations(client, elsewhere, options.calls) for client in asked]
-        for name in by_place[0]:
-            results[name] = tuple(place[name] for place in by_place)
-        await fill(elsewhere, "many/", options.keys)
-        results[f"{options.keys:,} keys, {PAGE} a page"] = tuple([await pages(client, "many/") for client in asked])
-        for client in clients:
-            await client.close()
-        return results
-
-
-async def fill(client: AsyncClient, prefix: str, keys: int) -> None:
-    for first in range(0, keys, 100):
-        puts = [Put(f"{prefix}{key:09}", VALUE) for key in range(first, min(first + 100, keys))]
-        await client.txn().then(*puts).commit()
-
-
-async def operations(client: AsyncClient, elsewhere: AsyncClient, calls: int) -> dict[str, float]:
-    """The median latency of each operation, in milliseconds."""
-
-    async def leased() -> None:
-        async with client.lease(60):
-            pass
-
-    async def locked() -> None:
-        async with client.lock("job"):
-            pass
-
-    exists = client.txn().when(Version("a") > 0)
-    async with client.watch("news") as watch:
-
-        async def event() -> None:
-            await elsewhere.put("news", VALUE)
-            await anext(watch)
-
-        kinds: dict[str, Callable[[], Awaitable[object]]] = {
-            "put": lambda: client.put("a", VALUE),
-            "get": lambda: client.get("a"),
-            "serializable get": lambda: client.get("a", serializable=True),
-            "transaction: put if the key exists": lambda: exists.then(Put("a", VALUE)).commit(),
-            "transaction that only reads": lambda: exists.then(Get("a")).commit(),
-            "lease: grant, and revoke": leased,
-            "lock: acquire, and release": locked,
-            "a put elsewhere, until its event is here": event,
-            "range of 1,000 keys": lambda: client.range(prefix="some/"),
-            "the first 10 of 1,000 keys": lambda: client.range(prefix="some/", limit=10),
-        }
-        return {name: await median(ask, calls) for name, ask in kinds.items()}
-
-
-async def median(ask: Callable[[], Awaitable[object]], calls: int) -> float:
-    took = []
-    for _ in range(calls):
-        began = time.perf_counter()
-        await ask()
-        took.append(1000 * (time.perf_counter() - began))
-    return statistics.median(took)
-
-
-async def pages(client: AsyncClient, prefix: str) -> float:
-    """The time to read all pages, in milliseconds."""
-    began = time.perf_counter()
-    async for _ in client.scan(prefix=prefix, page=PAGE):
-        pass
-    return 1000 * (time.perf_counter() - began)
+    directory = REPOSITORY / "build" / "bench"
+    directory.mkdir(parents=True, exist_ok=True)
+    refuse_memory(directory)
+    driver = Driver(build(directory), 0, 0)
+    print(describe_machine(directory))
+    with ExitStack() as stack:
+        clusters = []
+        for name in options.systems:
+            system = find_etcd() if name == "etcd" else find_ostraka()
+            clusters.append(Measured(stack.enter_context(Cluster(system, directory)), driver, name == "sharded"))
+            print(f"{name}: {system.version}, {clusters[-1].idle_us / 1e6:.3f} cores while idle")
+        first, *others = options.systems
+        print("", f"| work | {' | '.join([f'{first}, CPU seconds', *others])} |", sep="\n")
+        print("|---|" + "---:|" * len(clusters))
+        for row, text in ROWS.items():
+            if row in options.rows or row in WRITING_ROWS:
+                base, *used = (each.cpu_seconds(row) for each in clusters)
+                print(f"| {text} | {base:.2f} |", *(f"{each / base:.2f} |" for each in used), flush=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

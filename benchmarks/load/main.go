@@ -9,7 +9,9 @@
 //	        a closed loop: each caller sends its next request when the last one was answered;
 //	transact
 //	        the same with interactive transactions: see transactions.go;
-//	watch   puts in a closed loop, while watchers of those keys receive each event.
+//	watch   puts in a closed loop, while watchers of those keys receive each event;
+//	operation
+//	        a fixed amount of lists, locks or other work: see operations.go.
 //
 // Without -untuned, it collects its garbage four times less often than Go would, which leaves more CPU to the servers.
 //
@@ -33,6 +35,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -49,7 +52,9 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact or watch")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact, watch or operation")
+	name := flag.String("operation", "", "for operation: its name")
+	older := flag.Int64("older", 0, "for operation: the revision of older lists")
 	watchers := flag.Int("watchers", 1, "how many watches there are, evenly spread over the keys")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
 	flag.IntVar(&work.callers, "callers", 1, "how many requests are under way at once")
@@ -84,6 +89,8 @@ func run() error {
 		result, err = fill(nodes, work)
 	case "watch":
 		result, err = watch(nodes, work, *watchers)
+	case "operation":
+		result, err = operate(nodes, *name, work.keyspace, *older)
 	default:
 		known := false
 		if work.kind, known = kinds[*do]; !known {
@@ -99,7 +106,7 @@ func run() error {
 
 // connect opens one connection to each of the first count endpoints, beginning again when they run out.
 // An endpoint may be a list with commas, which its client uses in turn. A request is tried once, so failures are seen.
-func connect(endpoints []string, count int) ([]*clientv3.Client, error) {
+func connect(endpoints []string, count int, options ...grpc.DialOption) ([]*clientv3.Client, error) {
 	clients := make([]*clientv3.Client, count)
 	var security *tls.Config
 	if strings.HasPrefix(endpoints[0], "https://") {
@@ -110,6 +117,7 @@ func connect(endpoints []string, count int) ([]*clientv3.Client, error) {
 		client, err := clientv3.New(clientv3.Config{
 			Endpoints:       strings.Split(endpoints[i%len(endpoints)], ","),
 			DialTimeout:     5 * time.Second,
+			DialOptions:     options,
 			MaxUnaryRetries: 1,
 			TLS:             security,
 			Username:        name,

@@ -40,8 +40,8 @@ def usage_of(nodes: Sequence[Node]) -> list[Usage]:
 
 
 def node_cpu_us(node: Node) -> int:
-    """The CPU time of the node's processes in microseconds."""
-    return sum(cpu_us(pid) for pid in family(node.process.pid))
+    """The CPU time of the node's processes in microseconds, with those that have ended."""
+    return sum(map(cpu_us, family(node.process.pid))) + _stat_us(Path(f"/proc/{node.process.pid}/stat"), 16)
 
 
 def counts_of(node: Node) -> tuple[int | None, int | None]:
@@ -82,9 +82,13 @@ def cpu_us(pid: int) -> int:
 
 def main_thread_cpu_us(pid: int) -> int:
     """User and system time of the main thread in microseconds. In a member of Ostraka, it runs the event loop."""
-    # The name in brackets may contain spaces. The fields after it are numbers; utime and stime are fields 14 and 15.
-    fields = Path(f"/proc/{pid}/task/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * TICK_US
+    return _stat_us(Path(f"/proc/{pid}/task/{pid}/stat"), 14)
+
+
+def _stat_us(stat: Path, field: int) -> int:
+    """The sum of a user time and the system time after it. `field`: its number in proc_pid_stat(5)."""
+    fields = stat.read_text().rpartition(")")[2].split()  # The second field is a name, which may contain spaces.
+    return (int(fields[field - 3]) + int(fields[field - 2])) * TICK_US
 
 
 def await_idle(nodes: Sequence[Node], seconds: float) -> None:

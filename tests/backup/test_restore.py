@@ -9,7 +9,8 @@ import pytest
 
 from ostraka.backup import bbolt, new_directory, revisions
 from ostraka.backup.contents import newest_pairs, open_backup, summary
-from ostraka.backup.export import MemberState, backup, change_row, read_state, with_digest
+from ostraka.backup.export import MemberState, backup, read_state, with_digest
+from ostraka.backup.history import change_row
 from ostraka.backup.restore import fill
 from ostraka.cli.__main__ import main
 from ostraka.database.access.users import ReadAuth

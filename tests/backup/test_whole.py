@@ -15,7 +15,8 @@ from ostraka import blocking
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.contents import newest_pairs, open_backup
-from ostraka.backup.export import change_row, with_digest
+from ostraka.backup.export import with_digest
+from ostraka.backup.history import change_row
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import MANIFEST, Part
 from ostraka.cli.__main__ import main

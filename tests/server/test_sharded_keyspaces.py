@@ -793,7 +793,7 @@ def test_an_uncounted_range_ends_at_its_limit(world):
     """Otherwise each folder of the dashboard would count all later keys."""
     for key in (b"a", b"b", b"x"):
         world.sharded(PUT, etcd.PutRequest(key=key))
-    for limit, count in ((1, 2), (2, 3)):
+    for limit in (1, 2):
         ask = etcd.RangeRequest(key=b"a", range_end=b"z", limit=limit)
         found = world.sharded(RANGE, ask, **{"ostraka-uncounted": "1"})
-        assert (len(found.kvs), found.more, found.count) == (limit, True, count)
+        assert (len(found.kvs), found.more, found.count) == (limit, True, 0)

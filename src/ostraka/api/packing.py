@@ -102,6 +102,11 @@ def pack_stream_part(response: bytes) -> bytes:
     return b"\n" + varint(len(response)) + response
 
 
+def pack_snapshot_part(remaining: int, data: Sequence[bytes]) -> bytes:
+    """Pack an `etcdserverpb.SnapshotResponse` with these pieces of a file, which are not all empty."""
+    return b"".join([b"\x10" + varint(remaining) if remaining else b"", b"\x1a", varint(sum(map(len, data))), *data])
+
+
 def pack_put_event(pair: KeyValueLike, previous: KeyValueLike | None) -> bytes:
     """Pack the `mvccpb.Event` of a put, as a field of `etcdserverpb.WatchResponse`."""
     packed = pack_key_value(pair)

@@ -19,15 +19,15 @@ from heapq import merge
 from pathlib import Path
 from typing import NamedTuple
 
-from ostraka.api.packing import pack_key_value, varint
+from ostraka.api.packing import varint
 from ostraka.backup import bbolt
 from ostraka.backup.bbolt import Buckets, Row
+from ostraka.backup.history import change_rows, up_to
 from ostraka.backup.low_priority import lower_priority, paced
 from ostraka.backup.own_buckets import own_buckets
 from ostraka.backup.users import auth_rows, role_rows, user_rows
-from ostraka.database import lease, mvcc
+from ostraka.database import lease
 from ostraka.database.access.auth import AuthState
-from ostraka.database.commands import KeyValue
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mirror.actions import Phase
@@ -99,31 +99,7 @@ def _buckets(state: MemberState) -> Buckets:
 
 
 def _changes(table: Table) -> Iterator[Row]:
-    """The history of all keys. Its rows are in the same order in both formats."""
-    for name, row in merge(table.scan(b"h", b"i"), Deletions(TrackedTable(table)).missing_history()):
-        yield change_row(name[1:], mvcc.decode_pair(row))
-
-
-def up_to(revision: int, compacted: int, changes: Iterator[Row]) -> Iterator[Row]:
-    """These changes, and a deletion without a key at `revision` if a reader would otherwise find a lower revision.
-
-    The format has no field for the revision: it is that of the last change or compaction. A restore raises the revision
-    without a change.
-    """
-    last = b""
-    for row in changes:
-        last = row[0]
-        yield row
-    if revision > max(int.from_bytes(last[:8], "big"), compacted, 1):
-        yield change_row(mvcc.encode_change_id(revision, 0), KeyValue(b"", 0, revision, 0, b""))
-
-
-def change_row(change_id: bytes, pair: KeyValue) -> Row:
-    """The row of one change."""
-    key = change_id[:8] + b"_\0\0\0\0" + change_id[8:]
-    if pair.version:
-        return key, pack_key_value(pair)
-    return key + b"t", b"\n" + varint(len(pair.key)) + pair.key
+    return change_rows(merge(table.scan(b"h", b"i"), Deletions(TrackedTable(table)).missing_history()))
 
 
 def _leases(table: TableView) -> Iterator[Row]:

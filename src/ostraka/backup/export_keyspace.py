@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import sqlite3
 import sys
-from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from pathlib import Path
@@ -21,7 +20,8 @@ from typing import Final
 import msgspec
 
 from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.export import change_row, lease_row, up_to, with_digest, write_out
+from ostraka.backup.export import lease_row, with_digest, write_out
+from ostraka.backup.history import change_row, change_rows, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
 from ostraka.database import lease, mvcc
@@ -79,10 +79,8 @@ class KeyspaceState:
     def _changes(self, group: GroupId) -> Iterator[Row]:
         """The history of the ranges that this group owned."""
         end = b"h" + mvcc.encode_change_id(self._timestamp + 1, 0)
-        for name, row in self._table(group).scan(b"h", end):
-            pair = mvcc.decode_pair(row)
-            if self._owners[bisect_right(self._starts, pair.key) - 1] == group:
-                yield change_row(name[1:], pair)
+        is_owned = [owner == group for owner in self._owners]
+        return change_rows(of_ranges(self._table(group).scan(b"h", end), self._starts, is_owned))
 
 
 class ReceivedHistory:

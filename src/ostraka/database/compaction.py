@@ -21,7 +21,7 @@ import msgspec
 
 from ostraka.database.commands import LastCompaction
 from ostraka.database.digest import TrackedTable
-from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
+from ostraka.database.mvcc import encode_change_id, key_of, linked_change, version_of
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import TableView
 
@@ -30,6 +30,9 @@ MAX_SWEEP_BYTES: Final = 2 << 20
 
 BUSY_SWEEP_INTERVAL: Final = 40 * MILLISECOND
 """Minimum time between two `Sweep` commands while clients write. Their own entries advance the sweep, too."""
+
+IDLE_SWEEPS: Final = 8
+"""Number of sweeps that are proposed together while no client writes. A round of the log costs more than a sweep."""
 
 CHECKSUM_MODULUS: Final = 1 << 32
 
@@ -75,14 +78,14 @@ def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) ->
         size += len(row)
         if last is not None and change_id >= first_summed:
             checksum += change_checksum(row_key, row)
-        change = decode_pair(row)
+        version = version_of(row)
         # Version 1 has replaced no value, but perhaps a deletion, which the second condition removes.
-        if change.version != 1 and linked_change(row) < bound:
+        if version != 1 and linked_change(row) < bound:
             table.delete(b"h" + linked_change(row))
-        if change.version == 0 and change_id < bound:
+        if version == 0 and change_id < bound:
             table.delete(row_key)
-            if table.get(b"d" + change.key) == row:  # The key has not been created again.
-                table.table.delete(b"d" + change.key)
+            if table.table.peek(deleted := b"d" + key_of(row)) == row:  # The key has not been created again.
+                table.table.delete(deleted)
     if last is not None:
         record(table, LastCompaction(last.previous_revision, (last.checksum + checksum) % CHECKSUM_MODULUS))
     return rest

@@ -10,6 +10,7 @@ from collections import deque
 from typing import Final
 
 from ostraka.database.commands import CompactDone, Failure
+from ostraka.database.compaction import IDLE_SWEEPS
 from ostraka.database.mvcc import revision_error
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import GroupId
@@ -33,7 +34,7 @@ from ostraka.sharding.recovery import propose, recover_old
 from ostraka.sharding.steps import Ask, Together, Work, all_of, ask
 
 SWEEPS_PER_ROUND: Final = 20
-"""Maximum number of commands in one round that remove compacted versions of a group. Each write removes some, too."""
+"""Maximum number of entries in one round that remove compacted versions of a group. Each write removes some, too."""
 
 RETAINING_ROUNDS: Final = 5
 """Number of rounds for which compacted changes stay, since nodes without replicas may not have read them yet."""
@@ -84,11 +85,14 @@ class Cleanup:
         if due > held.compacted - held.retained:
             yield from propose(group, CompactHistory(due))
             held = yield Ask(group, ListHeldRanges())
+        together = 1
         for _ in range(SWEEPS_PER_ROUND):
             if not held.is_sweeping:
                 break
-            yield from propose(group, CompactHistory(held.compacted - held.retained))
+            sweep, newest = CompactHistory(held.compacted - held.retained), held.newest
+            yield from all_of([propose(group, sweep) for _ in range(together)])
             held = yield Ask(group, ListHeldRanges())
+            together = IDLE_SWEEPS if held.newest == newest else 1
 
 
 def compact(ledger: GroupId, revision: int, is_upgraded: bool) -> Work[CompactDone | Failure]:

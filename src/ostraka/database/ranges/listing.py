@@ -32,7 +32,7 @@ PAIRS_PER_STEP: Final = 500
 class Counting(Enum):
     """The time at which a read with a limit counts the keys of its range."""
 
-    NEVER = 0  # The count is 0 if keys are left unread.
+    NEVER = 0  # The count is 0 if more keys exist.
     FIRST = 1  # Counting is cheapest while the revision is still the newest.
     LAST = 2  # Only if keys are left unread. This saves a round trip if pages come from other nodes.
 
@@ -104,10 +104,10 @@ class Listing:
             self.size = size_of(self._pairs)
 
     def _end_keys(self, has_unread: bool) -> None:
-        if not has_unread or self._is_counted:
-            self.is_complete = True
-        elif self._counting is Counting.NEVER:
+        if self._counting is Counting.NEVER and self._has_more():
             self.is_complete, self._count = True, 0
+        elif not has_unread or self._is_counted:
+            self.is_complete = True
         else:
             self._begin_count()
 

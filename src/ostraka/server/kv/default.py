@@ -50,6 +50,7 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout, Wait
+from ostraka.server.tasks.sweeps import add_sweeps
 from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, Refusal
 from ostraka.transport.http2.batches import BatchReply
 from ostraka.transport.http2.errors import Status
@@ -123,6 +124,8 @@ class DefaultKV(KeyspaceKV):
                 raise CallRefused(TIMED_OUT, "the history is compacted, but its rows are not removed yet") from None
             if type(done) is SweepDone and done.more and done.revision != last_revision:
                 yield Pause(max(next_due - clock.now(), 0))
+            elif type(done) is SweepDone and done.more:
+                add_sweeps(self._member.group)
         return response_of(self._member.packer, done) if type(done) in (CompactDone, SweepDone) else _refusal_for(done)
 
     # Reads.

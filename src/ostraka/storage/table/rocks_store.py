@@ -356,12 +356,12 @@ class _Cursor:
 
     def keys(self, start: bytes) -> Iterator[bytes]:
         """The keys from this one to the end, as the cursor's only scan. Raises RocksDB's errors."""
-        valid, key_of, move = self._iterator.valid, self._iterator.key, self._mover(False)
+        key_of, move = self._iterator.key, self._mover(False)
         began = perf_counter()
         self._iterator.seek(start)
         self._stepped(start, False, began)
-        while valid():
-            yield key_of()
+        while (key := key_of()) is not None:
+            yield key
             move()
         self._iterator.status()
 
@@ -377,17 +377,18 @@ class _Cursor:
 
     def _rows(self, scan: int, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         iterator = self._iterator
-        valid, key_of, value_of, move = iterator.valid, iterator.key, iterator.value, self._mover(reverse)
+        key_of, value_of, move = iterator.key, iterator.value, self._mover(reverse)
         self._placed_by = scan
         began = perf_counter()
         if reverse:
             iterator.seek_for_prev(stop)
-            if valid() and key_of() == stop:
+            if key_of() == stop:
                 iterator.prev()
         else:
             iterator.seek(start)
         self._stepped(stop if reverse else start, reverse, began)
-        while valid() and start <= (key := key_of()) < stop:
+        has_end = self._end is not None
+        while (key := key_of()) is not None and (has_end or (start <= key if reverse else key < stop)):
             yield key, value_of()
             if self._placed_by != scan:
                 self._placed_by = scan

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from ostraka.api import etcd
+from ostraka.api.packing import pack_snapshot_part
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
 from ostraka.backup.bbolt import size_of
 from ostraka.errors import StorageError
@@ -111,7 +111,7 @@ class _Stream:
         self._call: Final = call
         self._start: Final = start
         self._source: Source | None = None
-        self._unsent: Final = bytearray()  # Data of the next message.
+        self._unsent: list[bytes] = []  # Data of the next message.
         self._remaining: int | None = None  # Bytes of the file that were not sent yet. None: its size is not known yet.
         self._paused = False
         self._moved_at = self._clock.now()  # The last time when the client took data, or none was waiting.
@@ -148,22 +148,21 @@ class _Stream:
             self._check_progress()
 
     def _received(self, data: bytes) -> None:
-        self._unsent.extend(data)
-        if len(self._unsent) >= MIN_MESSAGE_BYTES:
+        self._unsent.append(data)
+        if sum(map(len, self._unsent)) >= MIN_MESSAGE_BYTES:
             self._send()
 
     def _send(self) -> None:
-        data = bytes(self._unsent)
-        self._unsent.clear()
+        data, self._unsent = self._unsent, []
         if self._remaining is None:
             access = self._snapshots.member.access  # The process may have opened a later state than the call has seen.
             if access.enabled and (refusal := access.root_refusal(self._call)) is not None:
                 self.end(refusal)
                 return
-            self._remaining = size_of(data)
+            self._remaining = size_of(b"".join(data))
         call = self._call
-        self._remaining = max(self._remaining - len(data), 0)
-        call.send(etcd.SnapshotResponse(remaining_bytes=self._remaining, blob=data).SerializeToString())
+        self._remaining = max(self._remaining - sum(map(len, data)), 0)
+        call.send(pack_snapshot_part(self._remaining, data))
         if call.unsent > MAX_UNREAD_BYTES and self._source is not None:
             self._paused = True
             self._source.pause()

@@ -28,6 +28,7 @@ from ostraka.model.requests import Request
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.placement.planner import first_nodes
+from ostraka.simulation.cluster import base
 from ostraka.simulation.cluster import world as simulator
 from ostraka.simulation.cluster.computer import Process
 from ostraka.simulation.workloads.registers import Registers
@@ -184,7 +185,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=positive, default=0.3, help="of virtual time with measured load")
     options = parser.parse_args()
     # The simulator expects small clusters, and draws extreme settings.
-    vars(simulator).update(MAX_EVENTS=1 << 40, draw_flush_policy=lambda *_: FlushPolicy())
+    vars(base).update(MAX_EVENTS=1 << 40)
+    vars(simulator).update(draw_flush_policy=lambda *_: FlushPolicy())
     print("| nodes | groups | capacity, puts/s | CPU µs of all nodes | frames for a put | CPU of an idle node |")
     print("|---:" * 6 + "|")
     for nodes in options.nodes:

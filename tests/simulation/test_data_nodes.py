@@ -9,7 +9,7 @@ from ostraka.database import commands as c
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.node.catalog import publisher
-from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
+from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults import data_loss, faults, link_faults
 

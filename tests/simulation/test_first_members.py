@@ -11,10 +11,10 @@ import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import MILLISECOND
+from ostraka.simulation.cluster import member_churn
 from ostraka.simulation.cluster.keys import key_of
 from ostraka.simulation.cluster.member import peer_url
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.faults import member_churn
 from ostraka.simulation.faults.faults import Fault
 
 REPLACED = {1, 2}
@@ -45,7 +45,7 @@ class LateInitialMember(Fault):
         """
         now, urls = world.member_churn.members, (peer_url(10 + old),)
         new = member_churn.signer_id(urls, key_of(10 + old))
-        world.member_churn.keys_of[new] = 10 + old
+        world.config.keys_of[new] = 10 + old
         if now.learners:
             create = partial(member_churn._promote, new)
         elif new in now.voters:

@@ -16,7 +16,7 @@ def test_the_trace_has_the_logs_and_the_effects_of_calls(engine: str) -> None:
     events: list[Event] = []
     nodes = 4 if engine == "pbft" else 3
     world = World(2, consensus=ENGINES[engine], nodes=nodes, faults=[Crashes, Partitions], sink=events.append)
-    world.run(400 * MILLISECOND)
+    world.run(800 * MILLISECOND)
     logs: dict[NodeId, dict[Index, LogEntry]] = {node: {} for node in world.nodes}
     latest: dict[NodeId, LogChanged] = {}
     for event in events:

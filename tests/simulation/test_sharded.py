@@ -11,9 +11,9 @@ import pytest
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
+from ostraka.simulation.cluster.recoverability import Damage, DamageLimits
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions, PowerCuts
-from ostraka.simulation.faults.recoverability import Damage, DamageLimits
 from ostraka.simulation.workloads.sharded_histories import DeletedKeyspaces, ShardedLists
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 30

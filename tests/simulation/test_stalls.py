@@ -47,7 +47,7 @@ def slow_replication(monkeypatch: pytest.MonkeyPatch) -> None:
         )
 
     monkeypatch.setattr(module, "draw_settings", drawn)
-    monkeypatch.setattr(module, "RECOVERY_TIMEOUT", SECOND // 2)
+    monkeypatch.setattr("ostraka.simulation.cluster.base.RECOVERY_TIMEOUT", SECOND // 2)
 
 
 def test_a_member_may_be_late_under_a_high_load() -> None:

@@ -23,7 +23,6 @@ from ostraka.consensus.shared import log_recovery
 from ostraka.database.sessions import Sessions
 from ostraka.node.flushing import Flusher
 from ostraka.node.group import Group
-from ostraka.simulation.cluster import member as members
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.data_loss import BitRot, LastCopies, LostDisks
 from ostraka.simulation.faults.faults import (
@@ -178,7 +177,7 @@ def continues_with_a_damaged_log(patch: Patch) -> None:
 
 
 def accepts_every_peer(patch: Patch) -> None:
-    patch.setattr(members, "disk_conflict", lambda host, group, node, disk: "")
+    patch.setattr("ostraka.server.assembly.node.disk_conflict", lambda host, group, node, disk: "")
 
 
 DISORDER = (Losses, Duplicates, Delays)

@@ -225,7 +225,7 @@ class ServerNode:
             platform.wall_clock,
             self.traffic.lateness,
         )
-        self.router = router_of(self.member, config.watch_progress_interval)
+        self.router = router_of(self.member, config.watch_progress_interval, platform.watch_limits)
         self.watch = self.member.served.default.watch
         self.router.on_error = self.member.internal_errors.report
         if isinstance(self.group.engine, CatalogFollower):

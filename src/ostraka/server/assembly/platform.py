@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.machine import Database, MakeApplication
+from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import (
     ConfigurationError,
     Corruption,
@@ -46,6 +47,7 @@ class Platform:
         self.metrics = NodeMetrics()
         self.scale = 1.0  # The factor for sizes on a small volume: see `disk_space`.
         self.flush_policy = FlushPolicy()
+        self.watch_limits = WatchLimits()
         self.reserves = Reserves()
         self.vitals = Vitals()
         self.event_file: EventFile | None = None

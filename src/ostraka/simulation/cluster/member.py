@@ -2,54 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, Protocol
 
 import msgspec
 
-from ostraka.database.commands import COMMAND_VERSION, MemberInfo, Node
-from ostraka.database.machine import Database, MakeApplication
-from ostraka.errors import NewerFormat, Removed, StorageError, WrongIdentity
-from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, Index, NodeId, roll
-from ostraka.model.machine import Machine, Outcome, Table
-from ostraka.model.requests import Entry, Members
-from ostraka.node.admission.gate import PeerGate
-from ostraka.node.catalog.directory import CatalogDirectory
-from ostraka.node.catalog.follower import CatalogFollower
-from ostraka.node.catalog.publisher import CatalogPublisher
-from ostraka.node.catalog.registration import NodeRegistration
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.database.commands import COMMAND_VERSION, Node
+from ostraka.database.machine import MakeApplication
+from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
+from ostraka.model.machine import Machine, Table
+from ostraka.node.clock import Clock
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.node.keyspaces.sharded import Keyspaces
-from ostraka.node.refusals import SignedRefusals
-from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
-from ostraka.server.tasks.member_lifecycle import MemberLifecycle, disk_conflict, was_removed
-from ostraka.simulation.cluster.computer import Computer, Crashed
-from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
+from ostraka.server.assembly.node import ServerNode
+from ostraka.server.assembly.platform import Platform
+from ostraka.server.data_nodes.joining import describe
+from ostraka.server.process.config import ServerConfig
+from ostraka.simulation.cluster.computer import Computer, Crashed, EventQueue
+from ostraka.simulation.cluster.database import NEXT_VERSION
 from ostraka.simulation.cluster.disk import SimulatedDisk
-from ostraka.simulation.cluster.keys import FakeSigner, with_keys
-from ostraka.simulation.cluster.network import Endpoint
-from ostraka.simulation.faults.upgrades import DONE_REPLY, NEXT_VERSION, NEXT_VERSION_COMMAND, NEXT_VERSION_ROW
+from ostraka.simulation.cluster.keys import FakeSigner
+from ostraka.simulation.cluster.network import DATA_NODE_IDS, Endpoint, SimulatedNetwork
+from ostraka.simulation.cluster.settings import ClusterConfig
 from ostraka.simulation.tools.trace import Started
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-    from ostraka.simulation.workloads.own_machine import OwnMachine
-
 CLUSTER: Final = 0xC1
 FIRST_DISK: Final = 0xD15C00
-REPAIR_AFTER: Final[Duration] = 1500 * MILLISECOND  # Some faults last longer, so nodes return from the dead.
-ALARMS: Final = ("strangers", "fork", "tear")  # Keys of the problems that only an operator can cause.
-OWN_MACHINE_ROW: Final = b"z own"  # The table row with the state of a user's own state machine.
-
+START_TIME_OF_DAY: Final = 1_800_000_000 * SECOND  # The time of day at the start of the run.
+STOP_CHECK_INTERVAL: Final[Duration] = 10 * MILLISECOND
 
 Image = tuple[dict[str, tuple[int, bytes]], MemoryStore]
 """An image of a member's stored data: the files of its disk, and its table."""
@@ -60,62 +48,25 @@ def peer_url(node: NodeId) -> str:
     return f"http://n{node}:2380"
 
 
-class _ObservedDatabase(Database):
-    """The production database. It also reports each query and its answer to the judge."""
+class Surroundings(EventQueue, Protocol):
+    """The parts of `Simulation` that a member uses."""
 
-    def __init__(
-        self,
-        table: Table,
-        byzantine: bool,
-        answered: Callable[[Any, Any], None],
-        decided: Callable[[], Index],
-        own: OwnMachine | None,
-        version: int,
-        make_application: MakeApplication | None,
-    ) -> None:
-        """`decided`: the last entry that any node has executed. `own`: a user's state machine, beside the database."""
-        self.version = version
-        super().__init__(table, byzantine, make_application)
-        self._answered: Final = answered
-        self._decided: Final = decided
-        self._own: Final = own
+    config: ClusterConfig
+    network: SimulatedNetwork
+    nodes: list[NodeId]
+    make_application: MakeApplication | None
 
-    def apply(self, entry: Entry, table: Table, awaited: Container[int] | None = None) -> Outcome:
-        """The first node that executes an entry builds all its results, since the judge checks them."""
-        return super().apply(entry, table, awaited if entry.index <= self._decided() else None)
-
-    def read(self, query: Any, table: Table) -> Any:
-        answer = super().read(query, table)
-        self._answered(query, answer)
-        return answer
-
-    def _execute(self, payload: bytes) -> bytes:
-        if self._own is not None and self._own.knows(payload):
-            after, reply = self._own.execute(self._tracked.get(OWN_MACHINE_ROW), payload)
-            self._tracked.put(OWN_MACHINE_ROW, after)
-            return reply
-        if payload == NEXT_VERSION_COMMAND and self.version == NEXT_VERSION:
-            self._tracked.put(NEXT_VERSION_ROW, b"%d" % (int(self._tracked.get(NEXT_VERSION_ROW) or 0) + 1))
-            return DONE_REPLY
-        return super()._execute(payload)
-
-
-class ClusterConfig:
-    """The configuration that all members of a simulated cluster share."""
-
-    def __init__(self, consensus: Consensus, nodes: int, settings: Settings, flush_policy: FlushPolicy) -> None:
-        self.consensus: Final = consensus
-        first = Members(tuple(range(1, nodes + 1)))
-        self.members: Final = with_keys(first) if consensus.signs else first
-        # Priority 0: all members have the same priority. Priority 1: the priority of each member is its id.
-        self.settings: Final = settings
-        self.flush_policy: Final = flush_policy
+    def dice(self, concern: str) -> Random: ...
+    def make_database(self, member: SimulatedMember, table: Table) -> Machine: ...
+    def start_node(self, member: SimulatedMember, server: ServerNode) -> None: ...
+    def turned(self, member: SimulatedMember) -> None: ...
+    def died(self, node: NodeId) -> None: ...
 
 
 class SimulatedMember:
     """A member or a data node: it crashes and restarts, and its disk and flushed table survive."""
 
-    def __init__(self, world: World, node: NodeId, config: ClusterConfig, birth: Birth | None = None) -> None:
+    def __init__(self, world: Surroundings, node: NodeId, zones: int, birth: Birth | None = None) -> None:
         """Create a member. Without a birth record, it joins a running cluster, and creates one at its first start."""
         self.node: Final = node
         self.id: Final = abs(node)  # The member's id in the protocol. A traitor and its twin have the same one.
@@ -123,12 +74,16 @@ class SimulatedMember:
         self.url = peer_url(self.id)
         self.is_reachable = True  # False for a clone: calls to its URL reach the original.
         self.disk_id = FIRST_DISK + self.id
-        self.zone = f"z{self.id % world.scenario.zones + 1}" if world.scenario.zones else ""
+        self.zone = f"z{self.id % zones + 1}" if zones else ""
         self.computer: Final = Computer(world, node, world.dice(f"loop of n{node}"))
         self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))
         self.store = self._new_store()
         self.table_is_damaged = False  # True: the next process detects the damage, and starts with an empty table.
-        self.group: Group | None = None  # The consensus group of the running process.
+        self.is_low_on_space = False  # True: the disk has less free space than the node wants to keep.
+        self.skew = _draw_skew(world.dice(f"time of day of n{node}"))
+        self.endpoint: Endpoint  # The network of the last process.
+        self.server: ServerNode | None = None  # The node of the running process. The next attributes are its parts.
+        self.group: Group | None = None
         self.host: Host | None = None
         self.keyspaces: Keyspaces | None = None
         self.buckets: Buckets | None = None
@@ -136,19 +91,30 @@ class SimulatedMember:
         self.removed = False  # True: the member has learned that it was removed. It never starts again.
         self.version = COMMAND_VERSION  # The command version that the member's program supports.
         self._world: Final = world
-        self._config: Final = config
         self.birth = birth
         # The member's original disk and table, while an empty disk replaces them.
         self._original_disk: tuple[SimulatedDisk, MemoryStore] | None = None
         self._disk_refused = False
         self._flush_dice: Final = world.dice(f"table of n{node}")
         self.computer.on_death = self._died
-        self.computer.on_turn = self._turned
+        self.computer.on_turn = partial(world.turned, self)
+
+    def flags(self) -> ServerConfig:
+        """The configuration with which this node starts."""
+        config, name, urls = self._world.config, f"n{self.id}", (self.url,)
+        return msgspec.structs.replace(
+            config.flags,
+            name=name,
+            zone=self.zone,
+            initial_advertise_peer_urls=urls,
+            initial_cluster={name: urls},
+            join=() if self.is_member else ("http://members:2379",),
+            settings=msgspec.structs.replace(config.settings, priority=config.settings.priority * self.id),
+        )
 
     def describe(self) -> Node:
         """The attributes that this node records in the catalog."""
-        own, urls = self.id, (self.url,)
-        return Node(own, f"n{own}", urls, (), self.zone, own, self.disk_id, self.version, is_member=self.is_member)
+        return describe(self.flags(), self.id, self.disk_id, version=self.version)
 
     def boot(self) -> None:
         """Start a process, unless one is running."""
@@ -167,126 +133,67 @@ class SimulatedMember:
             process.post(callback)
 
     def _start(self) -> None:
-        computer, config = self.computer, self._config
-        process = computer.process
+        computer, process = self.computer, self.computer.process
         assert process is not None, "called in a turn of its process"
-        birth = self.birth = self.birth or birth_of_joining_member(self._world.nodes, self.node)
+        birth = self.birth = self.birth or birth_of(self.id, self._world.nodes, self._world.config)
         disk = self.disk_id if self._original_disk is None else 0xBAD000 + self.id
-        endpoint = self._world.network.endpoint(computer, process, disk)
+        endpoint = self.endpoint = self._world.network.endpoint(computer, process, disk)
         endpoint.url = self.url if self.is_reachable else None
         endpoint.has_moved = self.url != peer_url(self.id)
         if self.table_is_damaged:
             self._world.note(f"n{self.node}: the table is damaged")
             self.table_is_damaged, self.store = False, self._new_store()
-        dice = Random(f"{self._world.seed}:node n{self.node}, life {computer.life}")
+        identity, platform = Identity(CLUSTER, self.id, disk), SimulatedPlatform(self._world, self, process)
         try:
-            host = Host(
-                identity=Identity(CLUSTER, self.id, disk),
-                clock=process,
-                disk=self.disk,
-                store=self.store,
-                network=endpoint,
-                dice=dice,
-                addresses={node: urls[0] for node, urls in birth.peer_urls.items()},
-                upkeep=config.flush_policy,
-                signer=FakeSigner(self._world.member_churn.keys_of.get(self.id, self.id))
-                if config.consensus.signs
-                else None,
-                say=lambda line: self._world.note(f"n{self.node}: {line}"),
-                on_failure=self._failed,
-            )
-            voters = config.members if config.consensus.signs else Members(birth.voters)
-            settings = msgspec.structs.replace(config.settings, priority=config.settings.priority * self.id)
-            if self.is_member:
-                group = host.open_group(DEFAULT_GROUP, config.consensus, self._machine, voters, settings)
-            else:
-                group = CatalogFollower(host, self._machine, settings).group
-            self.keyspaces = Keyspaces(host, group, config.consensus, settings)
-            self.keyspaces.placer.reports.repair_after = REPAIR_AFTER
-            self.buckets = self._world.open_buckets(self.node, host, group)
-        except NewerFormat as error:
-            self._version_too_old(error)
+            server = ServerNode(self.flags(), identity, birth, process, self.disk, self.store, endpoint, platform)
+        except (NewerFormat, Removed, OSError) as error:  # The disk may fail during a read. Any other error is a bug.
+            self._note_end(f"can't start: {error}", error)
             self.crash()
             return
-        except OSError as error:  # The disk failed during a read. Any other error is a bug.
-            self._world.note(f"n{self.node} can't start: {error}")
-            self.crash()
-            return
-        if self.node < 0 and self.node in self._world.traitors:
-            host.log.own.life = 0  # A twin hides its log. Otherwise the others would take it for a rollback.
-        if host.log.wal.torn:
+        server.on_failure.append(partial(self._failed, server))
+        server.router.on_error = _fail_run
+        if server.host.log.wal.torn:
             computer.count("a torn tail cut")
-        self._prepare_handshakes(endpoint, host, group, birth.name)
-        if self.is_member:
-            self._start_member(host, group, birth)
+        if self.has_lost_its_disk and self.is_member:
+            self.empty_disk_group = server.group
         else:
-            self._start_data_node(host, group)
-        if self.group is not None and self.node in self._world.serving_nodes:
-            self._world.workload.serve(self.node, host, group)
+            self.server, self.host, self.group = server, server.host, server.group
+            self.keyspaces, self.buckets = server.keyspaces, server.buckets
+        self._world.start_node(self, server)
 
-    def _prepare_handshakes(self, endpoint: Endpoint, host: Host, group: Group, name: str) -> None:
-        if group.byzantine:
-            endpoint.refusals = SignedRefusals(group)
-        if self.node > 0 or not group.byzantine:  # A traitor's twin hides that it is a clone.
-            endpoint.gate = PeerGate(host, group, name, self.node)  # No link outlives its process here.
-        endpoint.was_removed = partial(was_removed, host, group)
-        endpoint.disk_conflict = partial(disk_conflict, host, group)
+    def stop_in_order(self) -> None:
+        """End the process as SIGTERM ends a server. Call this in a turn of the process."""
+        if self.server is None:
+            return
+        member, handover = self.server.member, self.server.hand_over()
+        deadline = self._world.now + member.request_timeout
 
-    def _start_data_node(self, host: Host, group: Group) -> None:
-        self.host, self.group = host, group
-        self._world.damage_limits.began(self.node)
-        self._world.data_nodes.check_copy(self.node, group)
-        group.on_installed.append(partial(self._world.data_nodes.check_copy, self.node, group))
-        registration = NodeRegistration(host, group, self.describe())
-        host.start(CatalogDirectory(host, group, host.initial_addresses))
-        registration.start()
+        def close_port() -> None:
+            if not member.is_stopping:
+                member.stop()
+            if member.pending_calls and member.group.leader and self._world.now < deadline:
+                self.computer.after(STOP_CHECK_INTERVAL, close_port)
+            else:
+                self._world.counts["a handover"] += handover.has_transferred
+                handover.finish(_exit)
 
-    def _start_member(self, host: Host, group: Group, birth: Birth) -> None:
-        def registered(refused: object) -> None:
-            if refused is None:
-                NodeRegistration(host, group, self.describe()).start()
+        self.server.monitor.report_stop("")
+        handover.transfer(close_port)
 
-        CatalogPublisher(host, group)
-        info = MemberInfo(self.id, birth.name, (self.url,), ())
-        lifecycle = MemberLifecycle(host, group, birth, info, self._config.settings, self.version, registered)
-        if self._original_disk is not None:
-            self.empty_disk_group = group
-        else:
-            self.host, self.group = host, group
-            group.observers.append(self._applied)
-            self._world.judge.began(self.node, group)
-        host.start(lifecycle.directory)
-        lifecycle.start()
-        DeletionSweeper(host, group).start()
-
-    def _failed(self, failure: StorageError) -> None:
+    def _failed(self, server: ServerNode, reason: str) -> None:
         """End the process after a failure. Pending requests are answered first, as in the real server."""
-        self._world.note(f"n{self.node}: {failure}")
-        self.removed = isinstance(failure, Removed)
+        self._note_end(reason, server.host.failed or WrongIdentity(reason))  # Or its registration was refused.
+        self.post(_exit)
+
+    def _note_end(self, reason: str, failure: Exception) -> None:
+        """Do what the error asks of the operator before the next start."""
+        self._world.note(f"n{self.node}: {reason}")
         if isinstance(failure, NewerFormat):
-            self._version_too_old(failure)
+            self._world.counts["an old version that ended"] += 1
+            self.version = NEXT_VERSION
         if isinstance(failure, WrongIdentity):
             self._world.counts["a member with an empty disk that ended"] += 1
             self._disk_refused = True
-        self.post(_exit)
-
-    def _version_too_old(self, failure: NewerFormat) -> None:
-        """Restart with the next version. The error message asks the operator to do this."""
-        self._world.note(f"n{self.node}: {failure}")
-        self._world.counts["an old version that ended"] += 1
-        self.version = NEXT_VERSION
-
-    def _machine(self, table: Table) -> Machine:
-        judge = self._world.judge
-        return _ObservedDatabase(
-            table,
-            self._config.consensus.signs,
-            partial(judge.read, self.node) if self.is_member else lambda query, answer: None,
-            lambda: judge.length,
-            judge.replay.own_machine,
-            self.version,
-            self._world.make_application,
-        )
 
     def _new_store(self) -> MemoryStore:
         """An empty store. Only members with even ids use a key index, so a run compares both kinds of table."""
@@ -298,24 +205,8 @@ class SimulatedMember:
         self.computer.effect("flush of the table")
         self.computer.after(delay, callback)
 
-    def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        self._world.judge.applied(self.node, entry, outcome)
-        if self.group is not None:
-            self._world.data_nodes.applied(self.group)
-
-    def _turned(self) -> None:
-        """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
-        if self.host is not None and self._world.judge.has_one_history:
-            alarm = self.host.suspension or [each for key, each in self.host.problems.items() if key.startswith(ALARMS)]
-            assert not alarm, f"n{self.node} raises a false alarm: {alarm}"
-        if self.group is not None:
-            self._world.judge.after_turn(self.node, self.group)
-        elif self.empty_disk_group is not None:
-            epoch = self.empty_disk_group.status().epoch
-            assert not epoch, f"n{self.node} runs with an empty disk, but takes part in epoch {epoch}"
-
     def _died(self) -> None:
-        self.group = self.host = self.keyspaces = self.buckets = self.empty_disk_group = None
+        self.server = self.group = self.host = self.keyspaces = self.buckets = self.empty_disk_group = None
         if self._disk_refused:
             self.return_disk()
         self.disk.crash()
@@ -356,9 +247,53 @@ class SimulatedMember:
             self.post(partial(self.store.flush, lambda failure: None))
 
 
-def birth_of_joining_member(members: Sequence[NodeId], node: NodeId) -> Birth:
-    """The birth record of a joining member. It contains the present members and their URLs."""
-    return Birth("", (), {each: (peer_url(each),) for each in members}, f"n{node}")
+class SimulatedPlatform(Platform):
+    """The platform of one process of a member."""
+
+    def __init__(self, world: Surroundings, member: SimulatedMember, clock: Clock) -> None:
+        config, process = world.config, f"n{member.node}, life {member.computer.life}"
+        super().__init__(clock, world.dice(f"node {process}"))
+        self._world: Final = world
+        self._member: Final = member
+        self.secrets = world.dice(f"secrets of {process}")
+        self.wall_clock = lambda: START_TIME_OF_DAY + world.now + member.skew
+        self.version, self.make_application = member.version, world.make_application
+        self.flush_policy, self.watch_limits = config.flush_policy, config.watch_limits
+        if config.consensus.signs:
+            self.signer = FakeSigner(config.keys_of.get(member.id, member.id))
+
+    def make_machine(self, byzantine: bool, table: Table) -> Machine:
+        return self._world.make_database(self._member, table)
+
+    def say(self, line: str) -> None:
+        self._world.note(f"n{self._member.node}: {line}")
+
+    def free_bytes(self) -> int:
+        return 0 if self._member.is_low_on_space else super().free_bytes()
+
+    def mark_damaged(self, reason: str) -> StorageError:
+        self._member.table_is_damaged = True
+        return Corruption(reason)
+
+    def record_removal(self, reason: str) -> None:
+        self._member.removed = True
+
+
+def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> Birth:
+    """The birth record of a node that knows these members. With PBFT, later members know the first ones, too."""
+    first, urls = config.members, {each: (peer_url(each),) for each in members}
+    voters = first.voters if node in first.voters or config.consensus.signs else ()
+    return Birth("", voters, {**urls}, f"n{node}", keys=dict(first.keys))
+
+
+def _draw_skew(dice: Random) -> Duration:
+    """The error of a computer's time of day. One in four is wrong by up to an hour."""
+    largest = 3_600 * SECOND if not roll(dice, 4) else 100 * MILLISECOND
+    return roll(dice, 2 * largest) - largest
+
+
+def _fail_run(path: str, error: Exception) -> None:
+    raise error
 
 
 def _exit() -> None:

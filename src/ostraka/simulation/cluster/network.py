@@ -1,13 +1,14 @@
 """A simulated network. It loses, delays, duplicates and reorders frames; links break, and partitions occur.
 
-Implements `transport.network.Network` for each node. As with TCP under TLS, a receiver knows the true sender of each
+Implements `PeerNetwork` for each node. As with TCP under TLS, a receiver knows the true sender of each
 frame, and no bytes are altered. The network guarantees nothing else. A traitor and its twin share one identity: see
 `traitors`.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+import asyncio
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from functools import partial
 from typing import Final
@@ -16,16 +17,18 @@ import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
-from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
 from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.peer_network import TellRoster, TunnelOpened
+from ostraka.transport.peer_traffic import PeerTraffic
 from ostraka.transport.wire import refusal_statement
 
 Link = tuple[NodeId, NodeId]
 """One direction between two nodes: (sender, receiver). A traitor's twin has the negative id of the traitor."""
 
 
+DATA_NODE_IDS: Final = range(900_001, 901_000)  # Far above the ids that `MemberChurn` draws.
 MAX_REPLAY_DELAY: Final[Duration] = 2 * SECOND  # Maximum time after which an old frame arrives again.
 REDIAL_DELAY: Final[Duration] = 200 * MILLISECOND  # The time from a refused handshake to the next one.
 
@@ -284,6 +287,7 @@ class SimulatedNetwork:
             self._world.trace.add(Lost, *traced, "lost on the way")
             return
         self._world.trace.add(Arrived, *traced)
+        endpoint.traffic[abs(sender)].received_bytes += len(frame)
         endpoint.post(lambda receiver: receiver.received(abs(sender), frame))
 
     def _replay(self, link: Link, frame: bytes, disk: int | None, traced: Frame) -> None:
@@ -306,8 +310,11 @@ class SimulatedNetwork:
 
         def notice(receiver: Receiver) -> None:
             if up:
+                endpoint.linked.add(abs(peer))
                 receiver.link_up(abs(peer))
             else:
+                endpoint.linked.discard(abs(peer))
+                endpoint.traffic[abs(peer)].disconnections += 1
                 receiver.link_down(abs(peer), refused)
 
         delay = self.faults.delay + roll(self._dice, 4 * self.faults.delay) + (self.faults.delay if up else 0)
@@ -317,6 +324,12 @@ class SimulatedNetwork:
 class Endpoint:
     """The interface of one process to the simulated network."""
 
+    # The node sets these, too. Simulated nodes need no certificates, and get the list of members at their birth.
+    data_node_url: Callable[[NodeId], str]
+    tell_roster: TellRoster
+    has_data: Callable[[], bool]
+    has_registered_disk: Callable[[], bool]
+
     def __init__(self, network: SimulatedNetwork, computer: Computer, process: Process, disk: int) -> None:
         self.node: Final = computer.node
         self.id: Final = abs(computer.node)  # The node's id in the protocol. A traitor and its twin have the same one.
@@ -325,7 +338,7 @@ class Endpoint:
         self._computer: Final = computer
         self._process: Final = process
         self.peers: Set[NodeId] = frozenset()
-        self.addresses: Mapping[NodeId, str] = {}  # The addresses of peers, as far as this process knows them.
+        self.members: Mapping[NodeId, str] = {}  # The addresses of peers, as far as this process knows them.
         self.url: str | None = None  # The address at which this process can be called.
         self.has_moved = False  # False: each URL that the cluster records for this node leads to it.
         self.was_removed: Callable[[NodeId], bool] = lambda node: False
@@ -334,6 +347,9 @@ class Endpoint:
         self.accepted: Final[set[Endpoint]] = set()  # Peers whose disks have been checked.
         self.gate: Gate | None = None
         self.handshakes: Final[dict[Endpoint, bool]] = {}  # True for the processes that have passed both gates.
+        self.linked: Final[set[NodeId]] = set()  # The peers whose links this process believes to be up.
+        self.traffic: Final[defaultdict[NodeId, PeerTraffic]] = defaultdict(PeerTraffic)
+        self.dial_port: Callable[[NodeId, asyncio.Protocol], asyncio.Transport | OSError]  # See `Tunnels`.
         self._receiver: Receiver | None = None
         self._configured: Index = 0
 
@@ -344,11 +360,11 @@ class Endpoint:
     def connect(self, members: Mapping[NodeId, str], configured: Index = 0) -> None:
         self._computer.effect("connect")
         former, self.peers = self.peers, members.keys() - {self.id}
-        called, self.addresses = self.addresses, {member: url for member, url in members.items() if url}
-        moved = {node for node, url in self.addresses.items() if called.get(node, url) != url}
+        called, self.members = self.members, {member: url for member, url in members.items() if url}
+        moved = {node for node, url in self.members.items() if called.get(node, url) != url}
         if configured and not self._configured:  # Data nodes that don't know this member have refused it so far.
             called = {}
-        on_demand = {node for node in self.addresses if node not in called and node in DATA_NODE_IDS}
+        on_demand = {node for node in self.members if node not in called and node in DATA_NODE_IDS}
         self._configured = configured
         self._network.update_links(self, former - on_demand - moved)
 
@@ -359,6 +375,21 @@ class Endpoint:
         self._computer.effect("disconnect")
         for other in [each for each in self.handshakes if each.id == peer]:
             self._network.repeat_handshake(self, other)
+
+    def reporting_peers(self) -> set[NodeId]:
+        return self.linked
+
+    def round_trip_times(self) -> dict[NodeId, float]:
+        return {}
+
+    def has_only_tls(self) -> bool:
+        return False
+
+    def open_tunnel(
+        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
+    ) -> Callable[[], object]:
+        when = self._process.now() + self._network.faults.delay
+        return self._process.call_at(when, lambda: done(self.dial_port(node, protocol))).cancel
 
     def shake_hands(self, other: Endpoint) -> bool:
         """Let the gates of both processes check each other's greetings. Returns True if both accept."""
@@ -376,9 +407,9 @@ class Endpoint:
 
     def calls(self, other: Endpoint) -> bool:
         """True if this process knows the address at which the other one listens."""
-        if other.url is None or other.id == self.id or other.id not in self.addresses:
+        if other.url is None or other.id == self.id or other.id not in self.members:
             return False
-        return not other.has_moved or self.addresses[other.id] == other.url
+        return not other.has_moved or self.members[other.id] == other.url
 
     def admits(self, other: Endpoint) -> bool:
         """True if this process accepts connections of the other one.

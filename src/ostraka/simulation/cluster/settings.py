@@ -1,13 +1,57 @@
-"""Random settings for a simulated cluster. Their values make rare cases frequent."""
+"""The configuration of a simulated cluster. Its random values make rare cases frequent."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
-from ostraka.model.engine import Settings
-from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
+from ostraka.database.watches.watch import WatchLimits
+from ostraka.model.engine import Consensus, Settings
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.requests import Members
 from ostraka.node.flush_policy import FlushPolicy
-from ostraka.simulation.faults.faults import MAX_RELATIVE_DRIFT
+from ostraka.server.process.config import ServerConfig
+from ostraka.simulation.cluster.keys import with_keys
+
+MAX_DRIFT: Final = 100_000  # Maximum drift of a clock, in parts per million.
+# Parts per million by which the fastest clock may exceed the slowest: 1.1 / 0.9 - 1.
+MAX_RELATIVE_DRIFT: Final = 222_223
+REPAIR_AFTER: Final[Duration] = 1500 * MILLISECOND  # Some faults last longer, so nodes return from the dead.
+REQUEST_TIMEOUT: Final[Duration] = 2 * SECOND
+
+
+class SimulatedFlags(ServerConfig, frozen=True, kw_only=True):
+    """The flags of a node. They allow any engine, and lower limits than a command line does."""
+
+    own_engine: Consensus
+
+    @property
+    def engine(self) -> Consensus:
+        return self.own_engine
+
+    def engine_settings(self, scale: float = 1.0) -> Settings:
+        return self.settings
+
+    def request_timeout(self) -> Duration:
+        return REQUEST_TIMEOUT
+
+
+class ClusterConfig:
+    """The configuration that all members of a simulated cluster share. A workload may change it before the start."""
+
+    def __init__(self, consensus: Consensus, nodes: int, settings: Settings, flush_policy: FlushPolicy) -> None:
+        self.consensus: Final = consensus
+        first = Members(tuple(range(1, nodes + 1)))
+        self.members: Final = with_keys(first) if consensus.signs else first
+        # Priority 0: all members have the same priority. Priority 1: the priority of each member is its id.
+        self.settings: Final = settings
+        self.flush_policy: Final = flush_policy
+        self.flags = SimulatedFlags(
+            own_engine=consensus, advertise_client_urls=(), repair_after=REPAIR_AFTER, bcrypt_cost=4
+        )
+        self.watch_limits = WatchLimits()
+        # The node whose key a member has, by member id. Needed with PBFT, where a member's id is computed from its key.
+        self.keys_of: Final[dict[NodeId, NodeId]] = {}
 
 
 def draw_settings(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -> Settings:

@@ -6,35 +6,25 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration, NodeId
-from ostraka.node.clock import Clock
-from ostraka.simulation.cluster.client_process import DELAY, Service
-from ostraka.transport.peer_network import TunnelOpened
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.base import BaseCluster
+from ostraka.simulation.cluster.client_process import Service
 
 RESEND_PAUSE: Final[Duration] = 50 * MILLISECOND  # The time between two attempts to send data over a cut link.
 
 
 class Tunnels:
-    """The parts of `TcpNetwork` and of its event loop that `Forwarder` uses, for one process."""
+    """The connections that one process has opened."""
 
-    def __init__(self, world: World, node: NodeId, clock: Clock, port_of: Callable[[NodeId], Service | None]) -> None:
+    def __init__(self, world: BaseCluster, node: NodeId, port_of: Callable[[NodeId], Service | None]) -> None:
         self._world: Final = world
         self._node: Final = node
-        self._clock: Final = clock
         self._port_of: Final = port_of
         self._opened: Final[list[Tunnel]] = []
 
-    def open_tunnel(
-        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
-    ) -> Callable[[], object]:
-        return self._clock.call_at(self._clock.now() + DELAY, lambda: done(self._open(node, protocol))).cancel
-
-    def _open(self, member: NodeId, protocol: asyncio.Protocol) -> Tunnel | OSError:
+    def open(self, member: NodeId, protocol: asyncio.Protocol) -> Tunnel | OSError:
         port = self._port_of(member)
         if port is None or self._world.network.is_cut(self._node, member):
             return ConnectionRefusedError(f"n{member} can't be reached")
@@ -51,7 +41,9 @@ class Tunnels:
 class Tunnel(asyncio.Transport):
     """One connection. As with TCP, its data keep their order, and wait while the link is cut."""
 
-    def __init__(self, world: World, node: NodeId, member: NodeId, port: Service, protocol: asyncio.Protocol) -> None:
+    def __init__(
+        self, world: BaseCluster, node: NodeId, member: NodeId, port: Service, protocol: asyncio.Protocol
+    ) -> None:
         super().__init__()
         self._world: Final = world
         self._ends: Final = node, member

@@ -1,32 +1,26 @@
-"""A simulated cluster under faults. One queue contains all its events in virtual time, and one seed determines them."""
+"""A run of the simulator: one seed determines its cluster, its workload and its faults."""
 
 from __future__ import annotations
 
-import heapq
-from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from random import Random
 from typing import Final
 
 import msgspec
 
 from ostraka.consensus.raft import RAFT
-from ostraka.database.commands import COMMAND_VERSION
-from ostraka.database.machine import MakeApplication
-from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.events import Event
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Epoch, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
-from ostraka.node.snapshots.transfer import CHUNK_TIMEOUT, MAX_ATTEMPTS
-from ostraka.simulation.cluster.computer import Crashed
-from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS, DataNodes
-from ostraka.simulation.cluster.member import ClusterConfig, SimulatedMember, peer_url
-from ostraka.simulation.cluster.network import SimulatedNetwork
-from ostraka.simulation.cluster.settings import draw_flush_policy, draw_settings
+from ostraka.simulation.cluster.base import MAX_EVENTS as MAX_EVENTS
+from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT as RECOVERY_TIMEOUT
+from ostraka.simulation.cluster.base import dice_of
+from ostraka.simulation.cluster.recoverability import DamageLimits
+from ostraka.simulation.cluster.settings import ClusterConfig, draw_flush_policy, draw_settings
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.cluster.workload import Workload
 from ostraka.simulation.faults.fault_plan import (
     MIX_FAULTS,
     PlannedFault,
@@ -39,13 +33,10 @@ from ostraka.simulation.faults.fault_plan import (
 )
 from ostraka.simulation.faults.faults import Drift, Fault, MemberChanges
 from ostraka.simulation.faults.interventions import begin_interventions
-from ostraka.simulation.faults.member_churn import MemberChurn
-from ostraka.simulation.faults.recoverability import DamageLimits
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
-from ostraka.simulation.judges.judge import Judge
 from ostraka.simulation.judges.rules import rule_of, violated_rule
 from ostraka.simulation.tools.scenario import MINUTE, Scenario
-from ostraka.simulation.tools.trace import FaultsEnded, Note, Paused, Run, Sink, Trace, Violated
+from ostraka.simulation.tools.trace import FaultsEnded, Run, Sink, Violated
 from ostraka.simulation.workloads.buckets import BucketClients
 from ostraka.simulation.workloads.histories import HISTORIES
 from ostraka.simulation.workloads.levels import Levels
@@ -55,21 +46,11 @@ from ostraka.simulation.workloads.object_calls import as_workload
 from ostraka.simulation.workloads.operator.operator import Operator, require_fitting_faults
 from ostraka.simulation.workloads.permissions import Permissions
 from ostraka.simulation.workloads.programs import Programs
-from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided, Workload
+from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided
 from ostraka.simulation.workloads.sharded_histories import any_sharded
 from ostraka.simulation.workloads.sharded_leases import ShardedLeases
 from ostraka.simulation.workloads.transactions import Transactions
 from ostraka.simulation.workloads.watches import Watches
-from ostraka.storage.birth_record import Birth
-
-RECOVERY_TIMEOUT: Final[Duration] = MAX_ATTEMPTS * CHUNK_TIMEOUT + 3 * SECOND
-"""Maximum virtual time for each step of the recovery after the faults have ended.
-
-The longest step is the timeout of a snapshot transfer whose source has crashed unnoticed.
-"""
-
-# Maximum events in ten virtual seconds. A busy run has a tenth of this, so a run with more events has an endless loop.
-MAX_EVENTS: Final = 500_000
 
 CLUSTER_SIZES: Final = (3, 3, 3, 3, 3, 5, 5, 1)
 # PBFT tolerates one traitor among four members, and two among seven.
@@ -88,12 +69,10 @@ class SeedFailed(Exception):
         self.what: Final = what
 
 
-class World:
+class World(Simulation):
     """One run of a simulated cluster. `run` executes it."""
 
-    make_application: MakeApplication | None = None  # Set by workloads with replicated objects.
-    trusts_clocks: bool  # True: correctness depends on clocks, so no fault makes a clock jump.
-    crash_again_permille = 0  # Share of restarted processes that soon crash again.
+    faults: list[Fault]
 
     def __init__(
         self,
@@ -121,49 +100,20 @@ class World:
         faults = misfortunes if faults is None else faults
         options = (seed, consensus.name, _name_of(workload), nodes, clients, calls, left_out)
         additions = interventions, data_nodes, zones
-        self.scenario: Final = Scenario(*options, Scenario().minutes, _as_texts(faults), *additions)
-        self.seed: Final = seed
-        self.now: Instant = 0
-        self.counts: Final[Counter[str]] = Counter()  # Counts of notable events, by kind, for the report.
-        self.events = 0  # Count of processed events.
-        self.epoch: Epoch = 0  # The highest epoch that had a leader.
-        self.max_restart_delay: Duration = 20 * MILLISECOND  # Maximum time from a crash to the next start.
-        self.faults_ended = False  # True: no more faults occur, and the cluster must recover.
-        self.trace: Final[Trace] = Trace(self, consensus, sink)
-        self._heap: list[tuple[Instant, int, Callable[[], None]]] = []
-        self._sequence = 0
-        dice = self.dice("plan")
-        nodes = _cluster_size(dice, consensus, self.scenario, min_nodes(faults or (), consensus))
-        settings = settings or draw_settings(dice, self.dice, nodes if consensus.name == "multipaxos" else 0)
-        config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, self.dice("pieces")))
-        self._world_dice: Final = self.dice("world")
-        self.consensus: Final[Consensus] = consensus
-        self.nodes: Final[list[NodeId]] = list(config.members.voters)  # Ids of all members except traitors.
-        self.data_nodes: Final = DataNodes(self)
-        self.destroyed: Final[set[NodeId]] = set()  # Ids of nodes whose disks are lost.
-        self.traitors: Final[set[NodeId]] = set()  # Ids of Byzantine nodes and their twins: see `traitors`.
-        self.judge: Final[Judge] = Judge(self, consensus.name)
-        self._config: Final = config
-        self.member_churn: Final = MemberChurn(self, config.members, self.dice("census"))
-        self.members: Final[dict[NodeId, SimulatedMember]] = {}  # Also the data nodes.
-        self._add_first_nodes()
-        self.network: Final = SimulatedNetwork(self, self.dice("network"))
-        self.network.on_send = self.judge.sent
-        self.workload: Final = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
+        scenario = Scenario(*options, Scenario().minutes, _as_texts(faults), *additions)
+        dice_for = partial(dice_of, seed)
+        dice = dice_for("plan")
+        nodes = _cluster_size(dice, consensus, scenario, min_nodes(faults or (), consensus))
+        settings = settings or draw_settings(dice, dice_for, nodes if consensus.name == "multipaxos" else 0)
+        config = ClusterConfig(consensus, nodes, settings, draw_flush_policy(dice, dice_for("pieces")))
+        super().__init__(scenario, config, sink)
+        self.workload = (WORKLOADS[workload] if isinstance(workload, str) else as_workload(workload))(self, dice)
         staged = self.workload if isinstance(self.workload, StagedWorkload) else None
         self._staged: Final = staged if staged is not None and staged.min_fault_duration else None
         self.trusts_clocks = config.settings.lease > 0 or getattr(self.workload, "trusts_clocks", False)
-        self.faults: Final = self._create_faults(self._draw_faults(nodes) if faults is None else faults)
-        self.damage_limits: Final = self._damage_limits(nodes, settings)
-
-    def _add_first_nodes(self) -> None:
-        if self.consensus.signs and (self.scenario.data_nodes or self.scenario.zones):
-            raise ConfigurationError("PBFT has neither data nodes nor zones; use raft or multipaxos")
-        urls: dict[NodeId, tuple[str, ...]] = {node: (peer_url(node),) for node in self.nodes}
-        for node in self.nodes:
-            self.members[node] = SimulatedMember(self, node, self._config, Birth("", tuple(urls), urls, f"n{node}"))
-        for _ in range(self.scenario.data_nodes):
-            self._new_data_node()
+        self.faults = self._create_faults(self._draw_faults(nodes) if faults is None else faults)
+        self.damage_limits = self._damage_limits(nodes, settings)
+        self.on_new_node.append(self._begin_faults_on)
 
     def _create_faults(self, plans: Sequence[type[Fault] | PlannedFault]) -> list[Fault]:
         created = create_faults(self.dice, plans)
@@ -187,211 +137,14 @@ class World:
             return draw_with_data_nodes(self.dice, (*kinds, *further))
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
 
-    @property
-    def all_nodes(self) -> list[NodeId]:
-        """The members and the data nodes."""
-        return self.nodes + self.data_nodes.ids
-
-    @property
-    def living_nodes(self) -> list[NodeId]:
-        """All nodes that have their disks."""
-        return [each for each in self.all_nodes if each not in self.destroyed]
-
-    @property
-    def serving_nodes(self) -> list[NodeId]:
-        """The nodes that the workload's clients call. Only calls of the Python client can be forwarded."""
-        return self.all_nodes if getattr(self.workload, "uses_data_nodes", False) else self.nodes
-
-    def dice(self, concern: str) -> Random:
-        """Create a random source for one purpose. Draws from it do not affect the other random sources."""
-        return Random(f"{self.seed}:{concern}")
-
-    def paced(self, pause: Duration) -> Duration:
-        """A pause between calls. Runs with data nodes are long and have many nodes, so most have a lighter load."""
-        return 5 * pause if self.scenario.data_nodes and roll(self.dice("load"), 8) else pause
-
-    # The event queue.
-
-    def at(self, when: Instant, callback: Callable[[], None]) -> None:
-        """Schedule a callback for a virtual time.
-
-        Callbacks for the same time run in the order in which they were scheduled.
-        """
-        self._sequence += 1
-        heapq.heappush(self._heap, (when, self._sequence, callback))
-
-    def note(self, line: str) -> None:
-        """Add a line of text to the trace."""
-        self.trace.add(Note, line)
-
-    def run_until(self, condition: Callable[[], bool], timeout: Duration) -> bool:
-        """Run event by event until the condition holds. False: it did not hold within the timeout."""
-        end = self.now + timeout
-        while not condition():
-            if not self._heap or self._heap[0][0] > end:
-                return False
-            self._process_until(self._heap[0][0])
-        return True
-
-    def run_for(self, duration: Duration) -> None:
-        """Let virtual time pass."""
-        self._process_until(self.now + duration)
-
-    def _process_until(self, until: Instant) -> None:
-        heap, pop = self._heap, heapq.heappop
-        while heap and heap[0][0] <= until:
-            self.now, _, callback = pop(heap)
-            self.events += 1
-            callback()
-        limit = MAX_EVENTS * (1 + self.now // (10 * SECOND))
-        assert self.events < limit, f"{self.events} events: some node is in an endless loop"
-        self.now = until
-
-    # Methods that faults call.
-
-    def leads(self, node: NodeId) -> bool:
-        """True if this node considers itself the leader."""
-        group = self.members[node].group
-        return group is not None and group.role == "leader"
-
-    def crash(self, node: NodeId) -> None:
-        """Crash the process of this node, if one is running."""
-        self.members[node].crash()
-
-    def destroy(self, node: NodeId) -> None:
-        """Lose the disk of this node. It never starts again, and must be removed from the cluster."""
-        self.counts["a destroyed disk"] += 1
-        self.note(f"n{node}: its disk is lost for good")
-        self.destroyed.add(node)
-        self.crash(node)
-        if node in self.data_nodes.ids:
-            self.remove_node(node)
-
-    def crash_after_effects(self, node: NodeId, effects: int) -> None:
-        """Crash the process of this node after this number of effects."""
-        if self.members[node].computer.process is not None:
-            self.members[node].computer.effects_until_crash = effects
-
-    def pause(self, node: NodeId, lasting: Duration) -> None:
-        """Pause the process of this node, as SIGSTOP does."""
-        process = self.members[node].computer.process
-        if process is not None:
-            self.counts["a pause"] += 1
-            process.busy_until = max(process.busy_until, self.now + lasting)
-            self.trace.add(Paused, node, process.busy_until)
-
-    def deliver(self, node: NodeId, event: Event) -> None:
-        """Pass this event to the consensus engine of this node, if a process is running."""
-        group = self.members[node].group
-        if group is not None:
-            self.members[node].post(partial(group.add_event, event))
-
-    def transfer_leadership(self, leader: NodeId, target: NodeId) -> None:
-        """Ask the leader to transfer leadership to the target."""
-        group = self.members[leader].group
-        assert group is not None, "a leader has a running process"
-        self.members[leader].post(partial(group.transfer_leadership, target, self._transferred))
-
-    def _transferred(self, error: OstrakaError | None) -> None:
-        self.counts["a leadership transfer" if error is None else "a leadership transfer given up"] += 1
-
-    def died(self, node: NodeId) -> None:
-        """Restart a crashed process after a random delay. A removed member is not restarted."""
-        self.counts["a death"] += 1
-        self.trace.died(node)
-        self.network.died(node)
-        self.judge.died(node)
-        if node not in DATA_NODE_IDS or node in self.serving_nodes:
-            self.workload.died(node)
-        if self.members[node].removed and node in DATA_NODE_IDS:
-            self.remove_node(node)
-        elif self.members[node].removed:
-            self.member_churn.ended(node)
-        else:
-            self.at(self.now + MILLISECOND + roll(self._world_dice, self.max_restart_delay), partial(self.boot, node))
-
-    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
-        """Open the buckets of a node that starts. Other workloads have none, so their seeds keep their runs."""
-        return None if self._staged is None else self._staged.open_buckets(node, host, group)
-
-    def allows_call(self, earlier: int) -> bool:
-        """True if a client may make another call, after `earlier` calls of all clients. See `Scenario.calls`."""
-        return self.faults_ended or not self.scenario.calls or earlier < self.scenario.calls
-
-    def is_left_out(self, number: int) -> bool:
-        """True if the scenario leaves out the call with this number. All other calls stay the same."""
-        return number in self.scenario.left_out
-
-    def add_node(self, node: NodeId) -> None:
-        """Add a node with an empty disk to the cluster."""
-        self.members[node] = SimulatedMember(self, node, self._config)
-        self.nodes.append(node)
-        self._begin_faults_on(node)
-
-    def add_data_node(self, zone: str | None = None) -> NodeId:
-        """Start another data node, and let it join. `zone`: None: the next one in turn."""
-        node = self._new_data_node()
-        if zone is not None:
-            self.members[node].zone = zone
-        self._begin_faults_on(node)
-        self.boot(node)
-        return node
-
-    def _new_data_node(self) -> NodeId:
-        node = next(each for each in DATA_NODE_IDS if each not in self.members)
-        self.members[node] = SimulatedMember(self, node, self._config)
-        self.data_nodes.ids.append(node)
-        self.at(self.now, partial(self.data_nodes.join, node))
-        return node
-
     def _begin_faults_on(self, node: NodeId) -> None:
         for fault in self.faults:
             if not self.faults_ended:
                 fault.begin_on(self, node)
 
-    def remove_node(self, node: NodeId) -> None:
-        """Remove a node from the cluster. It never returns."""
-        if node in self.data_nodes.ids:
-            self.data_nodes.ids.remove(node)
-        elif node not in self.traitors:
-            self.nodes.remove(node)
-        self.workload.served.pop(node, None)
-
-    def make_traitor(self, node: NodeId) -> None:
-        """Make this node a traitor: it breaks the protocol from its first start until the faults end."""
-        self.nodes.remove(node)
-        self._become_traitor(node)
-
-    def add_twin(self, traitor: NodeId) -> None:
-        """Start a second process with the traitor's identity, on another computer."""
-        self._become_traitor(self.add_clone(traitor).node)
-
-    def add_clone(self, node: NodeId) -> SimulatedMember:
-        """Add another computer with this node's identity, and an empty disk. It has the negative id."""
-        self.members[-node] = SimulatedMember(self, -node, self._config, self.members[node].birth)
-        return self.members[-node]
-
-    def _become_traitor(self, node: NodeId) -> None:
-        self.traitors.add(node)
-        # A traitor's own lies may cause assertion errors in its process.
-        self.members[node].computer.fatal_errors = (Crashed, AssertionError)
-        self.at(self.now, partial(self.boot, node))
-
-    def boot(self, node: NodeId) -> None:
-        """Start a process on this node, unless one is running."""
-        if node in self.destroyed or (node not in self.all_nodes and (self.faults_ended or node not in self.traitors)):
-            return
-        self.members[node].boot()
-        if self.crash_again_permille and roll(self._world_dice, 1000) < self.crash_again_permille:
-            self.crash_after_effects(node, 1 + roll(self._world_dice, 1 + roll(self._world_dice, 60)))
-
-    def upgrade_members(self, needed: int) -> None:
-        """Restart the members whose command version is lower than the `needed` one with the present version."""
-        for node in self.nodes:
-            member = self.members[node]
-            if member.version < needed:
-                member.version = COMMAND_VERSION
-                self.crash(node)
+    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
+        """The buckets of a node. Each node opens them by itself."""
+        return self.members[node].buckets
 
     # The phases of a run.
 
@@ -507,31 +260,6 @@ class World:
         is_applied = all(group is not None and group.applied == self.judge.length for group in groups)
         return is_applied and self.data_nodes.are_current()
 
-    def wait_until(
-        self,
-        condition: Callable[[], bool],
-        what: str,
-        excuse: Callable[[], str] = lambda: "",
-        timeout: Duration | None = None,
-    ) -> None:
-        """Run until the condition holds. The run fails after the timeout, unless `excuse` returns a reason.
-
-        `timeout`: None means `RECOVERY_TIMEOUT`.
-        """
-        timeout = timeout or RECOVERY_TIMEOUT
-        end = self.now + timeout
-        while not condition():
-            if self.now >= end:
-                reason = excuse()
-                seconds = timeout / SECOND
-                assert reason, (
-                    f"in {seconds:g} virtual seconds without faults, not all {what}:\n{self._describe_state()}"
-                )
-                self.note(f"not all {what}: {reason}")
-                self.counts[f"a delay: {reason}"] += 1
-                return
-            self._process_until(self.now + 10 * MILLISECOND)
-
     def _excuse(self) -> str:
         """The accepted reason why some nodes do not serve clients yet; "": there is none.
 
@@ -550,14 +278,6 @@ class World:
             if node not in self.workload.served and not 0 < decided <= 2 * executed:
                 return ""
         return "the load is too high to catch up"
-
-    def _describe_state(self) -> str:
-        lines = [f"  open: {call}" for call in self.workload.under_way()[:10]]
-        for node in self.all_nodes:
-            group = self.members[node].group
-            removed = ", removed" if node in self.member_churn.removed else ""
-            lines.append(f"  n{node}{removed}: {'down' if group is None else group.status()}")
-        return "\n".join(lines)
 
 
 def _cluster_size(dice: Dice, consensus: Consensus, scenario: Scenario, fewest: int) -> int:

@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.commands import ListMembers
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Dice, Epoch, GroupId, Index, NodeId, roll
-from ostraka.simulation.faults.faults import Fault, RecurringFault
-from ostraka.simulation.faults.recoverability import (
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.simulation.cluster.member import Image
+from ostraka.simulation.cluster.recoverability import (
     Damage,
     DamageFunction,
     flip_a_bit,
     make_sector_unreadable,
     misdirect_a_write,
 )
-
-if TYPE_CHECKING:
-    from ostraka.node.group import Group
-    from ostraka.node.host import Host
-    from ostraka.simulation.cluster.member import Image
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.faults.faults import Fault, RecurringFault
 
 
 class BitRot(RecurringFault):
@@ -29,7 +27,7 @@ class BitRot(RecurringFault):
     mean_interval = 800 * MILLISECOND
     apply_damage: DamageFunction = staticmethod(flip_a_bit)
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Damage the log, or the second copy of the hard state.
 
         In half of the cases the member then crashes and reads it again.
@@ -60,7 +58,7 @@ class RottenTables(RecurringFault):
     name = "a table is damaged"
     mean_interval = 2 * SECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         node = self._pick(world.all_nodes)
         if any(world.members[each].has_lost_its_disk for each in world.nodes):
             return  # The table is needed to detect that a member's disk was replaced.
@@ -75,7 +73,7 @@ class LastCopies(RecurringFault):
     name = "only the leader keeps a copy of recent entries"
     mean_interval = 800 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Leave recent entries only on the leader, and then disconnect it.
 
         First, half of the followers are disconnected for a while, so that they miss entries. Then the logs of the other
@@ -94,7 +92,7 @@ class LastCopies(RecurringFault):
             partial(self._damage_followers, world, holders),
         )
 
-    def _damage_followers(self, world: World, holders: list[NodeId]) -> None:
+    def _damage_followers(self, world: Simulation, holders: list[NodeId]) -> None:
         leader = next((node for node in world.nodes if world.leads(node)), 0)
         if self.ended or not leader or leader in holders:
             return
@@ -110,10 +108,10 @@ class LastCopies(RecurringFault):
         self._isolate(world, [leader])
         world.at(world.now + self._between(300 * MILLISECOND, 900 * MILLISECOND), world.network.heal)
 
-    def _isolate(self, world: World, side: list[NodeId]) -> None:
+    def _isolate(self, world: Simulation, side: list[NodeId]) -> None:
         world.network.cut([(a, b) for a in world.nodes for b in world.nodes if (a in side) != (b in side)])
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         world.network.heal()
 
@@ -121,10 +119,10 @@ class LastCopies(RecurringFault):
 class DamagedPieces(Fault):
     name = "chunks of snapshots are damaged in transit"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.chunk_damage_permille = (100, 300, 700)[self.strength - 1]
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.chunk_damage_permille = 0
 
 
@@ -132,7 +130,7 @@ class LostDisks(RecurringFault):
     name = "a process is started with an empty disk"
     mean_interval = SECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Replace the disk of one member by an empty one, after a majority has durably registered the original disk."""
         node = self._pick(world.nodes)
         known = world.members[node].group
@@ -141,7 +139,7 @@ class LostDisks(RecurringFault):
         index = known.applied  # Members that have flushed this entry have the disk's registration in their tables.
         self._lose_after_registration(world, node, index, 20)
 
-    def _lose_after_registration(self, world: World, node: NodeId, index: Index, times: int) -> None:
+    def _lose_after_registration(self, world: Simulation, node: NodeId, index: Index, times: int) -> None:
         damaged = world.damage_limits.damaged
         if self.ended or not times or node in damaged or Damage.TABLE in damaged.values():
             return
@@ -157,7 +155,7 @@ class LostDisks(RecurringFault):
             retry = partial(self._lose_after_registration, world, node, index, times - 1)
             world.at(world.now + 20 * MILLISECOND, retry)
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         for node in world.nodes:
             if world.members[node].has_lost_its_disk:
@@ -179,7 +177,7 @@ class OlderDisks(RecurringFault):
         super().__init__(strength, dice)
         self._images: Final[dict[NodeId, Image]] = {}
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         limits = world.damage_limits
         allowed = [node for node in world.all_nodes if limits.allows(node, Damage.OLDER)]
         if not allowed or any(world.members[each].has_lost_its_disk for each in world.nodes):
@@ -194,7 +192,7 @@ class OlderDisks(RecurringFault):
             if world.scenario.data_nodes:  # Few moments are safe, and none after the loss of a node.
                 world.at(world.now + 200 * MILLISECOND, partial(self._restore_when_safe, world, node, 200))
 
-    def _restore_when_safe(self, world: World, node: NodeId, times: int) -> None:
+    def _restore_when_safe(self, world: Simulation, node: NodeId, times: int) -> None:
         if self.ended or not times or not world.damage_limits.allows(node, Damage.OLDER):
             return
         host = world.members[node].host
@@ -210,7 +208,7 @@ class OlderDisks(RecurringFault):
         world.members[node].restore(self._images[node])
 
 
-def _are_level(world: World, node: NodeId) -> bool:
+def _are_level(world: Simulation, node: NodeId) -> bool:
     """True if all replicas of this node's groups run, stay in place, and have the same epoch and entries."""
     own = _progress(world.members[node].host)
     if own is None or not world.scenario.data_nodes:

@@ -3,22 +3,16 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import ClassVar, Final
 
 from ostraka.model.events import ForgetLeader
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer
 from ostraka.simulation.cluster.disk import SYNC_TIME, SimulatedDisk
+from ostraka.simulation.cluster.settings import MAX_DRIFT as MAX_DRIFT
+from ostraka.simulation.cluster.settings import MAX_RELATIVE_DRIFT as MAX_RELATIVE_DRIFT
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.tools.trace import FaultInjected
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
-
-MAX_DRIFT: Final = 100_000  # Maximum drift of a clock, in parts per million.
-# Parts per million by which the fastest clock may exceed the slowest: 1.1 / 0.9 - 1.
-MAX_RELATIVE_DRIFT: Final = 222_223
-
 
 FORMER_NAMES: Final = {
     "Duplicates": "Doubles",
@@ -54,15 +48,15 @@ class Fault:
         self.ended = False
         self._dice = dice
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         """Start the fault."""
         for node in world.all_nodes:
             self.begin_on(world, node)
 
-    def begin_on(self, world: World, node: NodeId) -> None:
+    def begin_on(self, world: Simulation, node: NodeId) -> None:
         """Start the fault on one node. This is also called for nodes that join later."""
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         """Stop the fault, and repair its effects where possible."""
         self.ended = True
 
@@ -86,13 +80,13 @@ class RecurringFault(Fault):
 
     mean_interval: ClassVar[Duration]  # Mean time between two occurrences at strength 1.
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.at(world.now + self._between(0, 2 * self.mean_interval // self.strength), partial(self._occur, world))
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         raise NotImplementedError
 
-    def _occur(self, world: World) -> None:
+    def _occur(self, world: Simulation) -> None:
         if self.ended:
             return
         happens = self.occurs()
@@ -106,34 +100,34 @@ class RecurringFault(Fault):
 class Losses(Fault):
     name = "frames are lost"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.loss_permille = (10, 50, 200)[self.strength - 1]
         world.network.faults.may_lose = self.occurs
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.loss_permille = 0
 
 
 class Duplicates(Fault):
     name = "frames are duplicated"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.duplicate_permille = (20, 100, 300)[self.strength - 1]
         world.network.faults.may_duplicate = self.occurs
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.duplicate_permille = 0
 
 
 class Delays(Fault):
     name = "frames are delayed and reordered"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.delay = (MILLISECOND // 2, 2 * MILLISECOND, 8 * MILLISECOND)[self.strength - 1]
         world.network.faults.overtaking_delay = (5, 30, 150)[self.strength - 1] * MILLISECOND
         world.network.faults.may_delay = self.occurs
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.delay = MILLISECOND // 10
         world.network.faults.overtaking_delay = 0
 
@@ -141,10 +135,10 @@ class Delays(Fault):
 class Silence(Fault):
     name = "broken links are not always noticed"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.unnoticed_breaks = True
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.unnoticed_breaks = False
 
 
@@ -152,7 +146,7 @@ class Breaks(RecurringFault):
     name = "a connection breaks"
     mean_interval = 200 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         one = self._pick(world.all_nodes)
         other = self._pick(world.all_nodes)
         if one != other:
@@ -164,7 +158,7 @@ class Partitions(RecurringFault):
     name = "the network is partitioned"
     mean_interval = 600 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.counts["a partition"] += 1
         nodes = world.all_nodes
         shape = roll(self._dice, 8)
@@ -202,7 +196,7 @@ class Partitions(RecurringFault):
 
         return [(order[i], order[j]) for i in range(count) for j in range(count) if i != j and not connected(i, j)]
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         world.network.heal()
 
@@ -211,7 +205,7 @@ class Crashes(RecurringFault):
     name = "a process is killed"
     mean_interval = 1200 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         nodes = world.all_nodes
         leader = next((node for node in nodes if world.leads(node)), nodes[0])
         world.crash(leader if self._dice.getrandbits(1) else self._pick(nodes))
@@ -221,7 +215,7 @@ class CrashesInside(RecurringFault):
     name = "a process will die during a turn"
     mean_interval = 1200 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.crash_after_effects(self._pick(world.all_nodes), 1 + roll(self._dice, 60))
 
 
@@ -229,7 +223,7 @@ class CrashesAtSyncs(RecurringFault):
     name = "a process will die soon after it has requested a sync"
     mean_interval = 600 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         effect = ("sync_dir", "remove", "flush", "open")[roll(self._dice, 4)]
         world.members[self._pick(world.all_nodes)].computer.crash_after_effect = (
             effect if roll(self._dice, 4) == 0 else "sync wal"
@@ -240,7 +234,7 @@ class PowerCuts(RecurringFault):
     name = "the power fails"
     mean_interval = 3 * SECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.counts["a power cut"] += 1
         for node in world.all_nodes:
             world.crash(node)
@@ -249,20 +243,20 @@ class PowerCuts(RecurringFault):
 class LongAbsences(Fault):
     name = "dead processes may stay down for long"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.max_restart_delay = (200, 500, 1200)[self.strength - 1] * MILLISECOND
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.max_restart_delay = 20 * MILLISECOND
 
 
 class Relapses(Fault):
     name = "restarted processes may die again soon"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.crash_again_permille = (100, 200, 400)[self.strength - 1]
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.crash_again_permille = 0
 
 
@@ -270,7 +264,7 @@ class Pauses(RecurringFault):
     name = "a process is paused"
     mean_interval = 500 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.pause(self._pick(world.all_nodes), self._between(20 * MILLISECOND, 400 * MILLISECOND))
 
 
@@ -278,7 +272,7 @@ class Outages(RecurringFault):
     name = "a member is paused or cut off for longer than the timeouts of requests"
     mean_interval = 4 * SECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         node, lasting = self._pick(world.all_nodes), self._between(SECOND, 5 * SECOND)
         if self._dice.getrandbits(1):
             world.pause(node, lasting)
@@ -287,7 +281,7 @@ class Outages(RecurringFault):
             world.network.cut(links)
             world.at(world.now + lasting, partial(world.network.heal, links))
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         world.network.heal()
 
@@ -296,7 +290,7 @@ class LeadershipTransfers(RecurringFault):
     name = "a leader is asked to transfer leadership"
     mean_interval = 800 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         leader = next((node for node in world.all_nodes if world.leads(node)), None)
         if leader is not None:
             world.transfer_leadership(leader, self._pick(world.nodes))
@@ -306,21 +300,21 @@ class ForgottenLeaders(RecurringFault):
     name = "a node forgets its leader"
     mean_interval = 400 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.deliver(self._pick(world.all_nodes), ForgetLeader())
 
 
 class SlowDisks(Fault):
     name = "syncs are slow, and stall"
 
-    def begin_on(self, world: World, node: NodeId) -> None:
+    def begin_on(self, world: Simulation, node: NodeId) -> None:
         faults = world.members[node].disk.faults
         faults.latency = (1, 3, 10)[self.strength - 1] * MILLISECOND
         if self._dice.getrandbits(1):
             faults.stall_permille = (20, 80, 300)[self.strength - 1]
             faults.stall = (30, 100, 400)[self.strength - 1] * MILLISECOND
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         for node in world.all_nodes:
             faults = world.members[node].disk.faults
             faults.latency, faults.stall_permille = SYNC_TIME, 0
@@ -330,7 +324,7 @@ class FullDisks(RecurringFault):
     name = "a disk is full for a while"
     mean_interval = 1500 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Make one disk full for a while: its files can't grow."""
         disk = world.members[self._pick(world.all_nodes)].disk
         disk.faults.full = True
@@ -339,7 +333,7 @@ class FullDisks(RecurringFault):
     def _free_space(self, disk: SimulatedDisk) -> None:
         disk.faults.full = False
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         for node in world.all_nodes:
             world.members[node].disk.faults.full = False
@@ -349,14 +343,14 @@ class StalledDisks(RecurringFault):
     name = "a disk stalls"
     mean_interval = 1500 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         leader = next((node for node in world.all_nodes if world.leads(node)), world.all_nodes[0])
         disk = world.members[leader if self._dice.getrandbits(1) else self._pick(world.all_nodes)].disk
         world.counts["a stalled disk"] += 1
         disk.stall()
         world.at(world.now + self._between(100 * MILLISECOND, 1500 * MILLISECOND), disk.resume)
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         for node in world.all_nodes:
             world.members[node].disk.resume()
@@ -365,7 +359,7 @@ class StalledDisks(RecurringFault):
 class TornWrites(Fault):
     name = "a part of the unsynced data survives a crash"
 
-    def begin_on(self, world: World, node: NodeId) -> None:
+    def begin_on(self, world: Simulation, node: NodeId) -> None:
         world.members[node].disk.faults.torn = True
 
 
@@ -373,17 +367,17 @@ class OwnFlushes(RecurringFault):
     name = "a table flushes by itself"
     mean_interval = 100 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.members[self._pick(world.all_nodes)].flush_table()
 
 
 class FailingDisks(Fault):
     name = "syncs fail"
 
-    def begin_on(self, world: World, node: NodeId) -> None:
+    def begin_on(self, world: Simulation, node: NodeId) -> None:
         world.members[node].disk.faults.failing_permille = self.strength
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         for node in world.all_nodes:
             world.members[node].disk.faults.failing_permille = 0
 
@@ -391,7 +385,7 @@ class FailingDisks(Fault):
 class Drift(Fault):
     name = "clocks run fast and slow"
 
-    def begin_on(self, world: World, node: NodeId) -> None:
+    def begin_on(self, world: Simulation, node: NodeId) -> None:
         max_drift = (1_000, 10_000, MAX_DRIFT)[self.strength - 1]
         world.members[node].computer.drift(roll(self._dice, 2 * max_drift + 1) - max_drift)
 
@@ -400,7 +394,7 @@ class Jumps(RecurringFault):
     name = "a clock jumps"
     mean_interval = 500 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Move a clock forward; or pause the process, and then set the clock back."""
         if world.trusts_clocks:
             return
@@ -426,5 +420,5 @@ class MemberChanges(RecurringFault):
     name = "members join and leave"
     mean_interval = 300 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         world.member_churn.request_change()

@@ -7,7 +7,7 @@ Follows:  Clement et al., "Making Byzantine Fault Tolerant Systems Tolerate Byza
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -19,10 +19,8 @@ from ostraka.model.signing import domain
 from ostraka.node.group import propose_signed
 from ostraka.simulation.cluster.keys import key_of, sign_as
 from ostraka.simulation.cluster.member import CLUSTER
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import RecurringFault
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 CLIENT_ID: Final[NodeId] = 1_000_000  # The faulty client's id for signing keys. No member has this id.
 
@@ -38,7 +36,7 @@ class FaultyClients(RecurringFault):
         self._session = 0
         self._sent = 0
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         dice = self._dice
         number = 1 + roll(dice, 8)
         for node in world.nodes:
@@ -59,7 +57,7 @@ class FaultyClients(RecurringFault):
             world.counts["a faulty client's request"] += 1
             world.members[node].post(partial(self._send, world, node, signed))
 
-    def _send(self, world: World, node: NodeId, request: Request) -> None:
+    def _send(self, world: Simulation, node: NodeId, request: Request) -> None:
         group = world.members[node].group
         assert group is not None, "called in a turn of its process"
         propose_signed(group, request, self._answered)

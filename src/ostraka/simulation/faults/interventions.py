@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ostraka.model.ids import Instant, NodeId
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.simulation import Simulation
 
 MAX_INTERVENTIONS: Final = 100  # In one run.
 _FORM: Final = re.compile(r"lose:(\d{1,12})|crash:(-?\d{1,6})@(\d{1,6})(?:\.(\d{1,9}))?", re.ASCII)
@@ -49,7 +47,7 @@ def parse_all(texts: tuple[str, ...]) -> list[Loss | Crash]:
     return [parse(each) for each in texts]
 
 
-def begin_interventions(world: World, texts: tuple[str, ...]) -> None:
+def begin_interventions(world: Simulation, texts: tuple[str, ...]) -> None:
     """Schedule the interventions of a run that has not started yet. Raises ValueError if one is invalid."""
     interventions = parse_all(texts)
     world.network.chosen_losses = frozenset(each.frame for each in interventions if isinstance(each, Loss))
@@ -58,7 +56,7 @@ def begin_interventions(world: World, texts: tuple[str, ...]) -> None:
             world.at(each.at, partial(_crash, world, each.node))
 
 
-def _crash(world: World, node: NodeId) -> None:
+def _crash(world: Simulation, node: NodeId) -> None:
     """Crash a node, if it belongs to the cluster at this time."""
     if node in world.members:
         world.crash(node)

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 
 class Flapping(RecurringFault):
     name = "some links fail and recover, faster than an election takes"
     mean_interval = 100 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         links = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b and roll(self._dice, 4) == 0]
         world.network.cut(links)
         world.at(world.now + self._between(5 * MILLISECOND, 80 * MILLISECOND), partial(world.network.heal, links))
@@ -25,14 +22,14 @@ class Flapping(RecurringFault):
 class SlowLinks(Fault):
     name = "some links are slower than others"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         longest = (3, 15, 60)[self.strength - 1] * MILLISECOND
         pairs = [(a, b) for a in world.all_nodes for b in world.all_nodes if a != b]
         world.network.faults.link_delays = {
             link: roll(self._dice, longest) for link in pairs if roll(self._dice, 3) == 0
         }
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.link_delays = {}
 
 
@@ -40,14 +37,14 @@ class Lags(RecurringFault):
     name = "a member lags behind"
     mean_interval = 1500 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Delay all frames to a follower, or those from one member, until the next occurrence."""
         node = self._pick([each for each in world.all_nodes if not world.leads(each)] or world.all_nodes)
         senders = world.all_nodes if roll(self._dice, 3) else [self._pick(world.all_nodes)]
         lag = self._between(20 * MILLISECOND, 300 * MILLISECOND)
         world.network.faults.lags = {(sender, node): lag for sender in senders}
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         world.network.faults.lags = {}
 
@@ -55,7 +52,7 @@ class Lags(RecurringFault):
 class DelayedRequests(Fault):
     name = "requests of Python clients are delayed, and may arrive after their retries"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.request_delay = self._delay
 
     def _delay(self) -> Duration:
@@ -66,28 +63,28 @@ class DelayedRequests(Fault):
 class NarrowPaths(Fault):
     name = "links hold few frames, and lose further ones"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.link_capacity = (20, 6, 2)[self.strength - 1]
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.link_capacity = 0
 
 
 class Replays(Fault):
     name = "old frames arrive again"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.replay_permille = (10, 50, 200)[self.strength - 1]
         world.network.faults.may_replay = self.occurs
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         world.network.faults.replay_permille = 0
 
 
 class ClosedPorts(Fault):
     name = "the port of a dead process refuses connections"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         world.network.faults.closes_port = lambda: roll(self._dice, 3) < self.strength and self.occurs()
 
 
@@ -96,16 +93,16 @@ class ConnectionFault(RecurringFault):
 
     mean_interval = 900 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         leaders = [node for node in world.all_nodes if world.leads(node)]
         node = self._pick(leaders if leaders and roll(self._dice, 3) else world.all_nodes)
         if peers := [peer for peer in world.all_nodes if peer != node]:
             self.disconnect(world, node, peers)
 
-    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+    def disconnect(self, world: Simulation, node: NodeId, peers: list[NodeId]) -> None:
         raise NotImplementedError
 
-    def _reconnect(self, world: World, node: NodeId, peer: NodeId, within: Duration) -> None:
+    def _reconnect(self, world: Simulation, node: NodeId, peer: NodeId, within: Duration) -> None:
         lasting = self._between(MILLISECOND, within)
         world.at(world.now + lasting, partial(world.network.heal, [(node, peer), (peer, node)]))
 
@@ -113,7 +110,7 @@ class ConnectionFault(RecurringFault):
 class ClosedConnections(ConnectionFault):
     name = "a proxy before a member's port restarts, so the member must call the others"
 
-    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+    def disconnect(self, world: Simulation, node: NodeId, peers: list[NodeId]) -> None:
         for peer in peers:
             world.network.cut([(peer, node)], refused=True)
             world.network.cut([(node, peer)])
@@ -123,7 +120,7 @@ class ClosedConnections(ConnectionFault):
 class RefusedConnections(ConnectionFault):
     name = "two living members refuse each other's connections"
 
-    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+    def disconnect(self, world: Simulation, node: NodeId, peers: list[NodeId]) -> None:
         peer = self._pick(peers)
         world.network.cut([(node, peer), (peer, node)], refused=True)
         self._reconnect(world, node, peer, within=300 * MILLISECOND)
@@ -132,7 +129,7 @@ class RefusedConnections(ConnectionFault):
 class HalfOpenConnections(ConnectionFault):
     name = "a connection ends, and only one of its members notices"
 
-    def disconnect(self, world: World, node: NodeId, peers: list[NodeId]) -> None:
+    def disconnect(self, world: Simulation, node: NodeId, peers: list[NodeId]) -> None:
         peer = self._pick(peers)
         unaware = self._pick([node, peer])
         for link in ((node, peer), (peer, node)):

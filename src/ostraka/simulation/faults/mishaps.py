@@ -5,15 +5,34 @@ They exceed what consensus tolerates. So a cluster may lose writes or stop, but 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar, Final
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
+from typing import ClassVar, Final, Protocol
 
-from ostraka.database.commands import UpdateMember, UpdateNode
-from ostraka.model.ids import roll
+from ostraka.database.commands import Command, UpdateMember, UpdateNode
+from ostraka.model.ids import Dice, NodeId, roll
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.faults.volumes import Volume
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-    from ostraka.simulation.workloads.operator.operator import Operator
+
+class Operations(Protocol):
+    """The steps of which mishaps consist. `Operator` implements and explains them."""
+
+    @property
+    def copies(self) -> Sequence[dict[NodeId, Volume]]: ...
+
+    def work(self) -> None: ...
+    def insist(self, command: Command) -> None: ...
+    def create_keyspace(self) -> None: ...
+    def move_group(self) -> None: ...
+    def copy_disks(self) -> dict[NodeId, Volume]: ...
+    def some_nodes(self, dice: Dice) -> list[NodeId]: ...
+    def stop(self, nodes: Sequence[NodeId]) -> None: ...
+    def start(self, nodes: Sequence[NodeId]) -> None: ...
+    def meet(self) -> None: ...
+    def new_volume(self, node: NodeId, is_restored: bool) -> Volume: ...
+    def changing_disks(self, nodes: Sequence[NodeId], dice: Dice) -> AbstractContextManager[None]: ...
 
 
 class Mishap(Fault):
@@ -21,14 +40,14 @@ class Mishap(Fault):
 
     loses_data: ClassVar[bool] = True  # False: afterwards, the cluster must serve all acknowledged writes.
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         raise NotImplementedError
 
 
 class OlderCopies(Mishap):
     name = "any nodes start from older copies of their disks"
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         """The copies are from one moment, or each from its own."""
         nodes, count = operator.some_nodes(self._dice), len(operator.copies)
         moment, is_common = roll(self._dice, count), self._dice.getrandbits(1)
@@ -42,7 +61,7 @@ class OlderCopies(Mishap):
 class OlderCatalogs(Mishap):
     name = "the members lose changes of the catalog, and make others"
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         """`OlderCopies` seldom lets the new history become longer than the lost one, which counters can't show."""
         copies = operator.copy_disks()
         for _ in range(2):
@@ -58,7 +77,7 @@ class OlderCatalogs(Mishap):
 class WipedNodes(Mishap):
     name = "nodes start empty, with their old flags"
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         """One node, or all members."""
         nodes = world.nodes if self._dice.getrandbits(1) else [self._pick(world.all_nodes)]
         with operator.changing_disks(nodes, self._dice):
@@ -70,7 +89,7 @@ class WipedNodes(Mishap):
 class SecondRestores(Mishap):
     name = "a backup is restored twice"
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         """The second time, one of several members is forgotten. The data nodes keep their disks."""
         forgotten = self._pick(world.nodes) if world.nodes[1:] else 0
         for nodes in (world.nodes, [each for each in world.nodes if each != forgotten]):
@@ -85,7 +104,7 @@ class Clones(Mishap):
     name = "a clone runs beside its original"
     loses_data = False
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         """The clone calls the other nodes, and their calls reach the original. Only a linked peer can see both."""
         node = self._pick(world.all_nodes)
         operator.meet()
@@ -102,7 +121,7 @@ class NewAddresses(Mishap):
     name = "a node moves to another address"
     loses_data = False
 
-    def happen(self, world: World, operator: Operator) -> None:
+    def happen(self, world: Simulation, operator: Operations) -> None:
         """It starts there before or after the operator has told the cluster."""
         member = world.members[self._pick(world.all_nodes)]
         operator.stop([member.node])

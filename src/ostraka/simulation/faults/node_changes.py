@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.ring_changes import drop
@@ -22,11 +22,9 @@ from ostraka.database.commands import (
 from ostraka.model.ids import MILLISECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
-from ostraka.simulation.cluster.member import REPAIR_AFTER
+from ostraka.simulation.cluster.settings import REPAIR_AFTER
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import RecurringFault
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 MAX_JOINED: Final = 1  # The number of data nodes by which the cluster may grow.
 OPERATOR_INTERVAL: Final[Duration] = 300 * MILLISECOND  # The time between two commands that replace a lost node.
@@ -44,7 +42,7 @@ class NodeChanges(RecurringFault):
         self._zone_loss = 2 + roll(dice, 6)  # From this occurrence on, each tries to lose the zone. 0: it was lost.
         self._had_outage = False
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         catalog = _newest_catalog(world)
         if catalog is None or catalog.query(ReadStatus()).cluster_version < VERSION_12:
             return
@@ -62,7 +60,7 @@ class NodeChanges(RecurringFault):
             case _:
                 self._change_state(world, catalog)
 
-    def _lose_zone(self, world: World, catalog: Group, zone: Sequence[NodeId]) -> None:
+    def _lose_zone(self, world: Simulation, catalog: Group, zone: Sequence[NodeId]) -> None:
         """Destroy the zone. If that is not safe, cut it off for so long that its nodes count as dead."""
         if self._lose(world, catalog, zone):
             world.counts["a zone lost for good"] += 1
@@ -74,7 +72,7 @@ class NodeChanges(RecurringFault):
             world.network.cut(links)
             world.at(world.now + self._between(REPAIR_AFTER, 3 * REPAIR_AFTER), partial(world.network.heal, links))
 
-    def _lose(self, world: World, catalog: Group, nodes: Sequence[NodeId]) -> bool:
+    def _lose(self, world: Simulation, catalog: Group, nodes: Sequence[NodeId]) -> bool:
         """Destroy these nodes. False: the cluster might not survive that."""
         left = set(world.living_nodes).difference(nodes)
         if not (_members_survive(world, catalog, left) and _data_survives(world, catalog, left)):
@@ -87,7 +85,7 @@ class NodeChanges(RecurringFault):
                 Replacement(world, self._dice, node, OPERATOR_INTERVAL).begin(due)
         return True
 
-    def _change_state(self, world: World, catalog: Group) -> None:
+    def _change_state(self, world: Simulation, catalog: Group) -> None:
         """Drain any node. If one drains already, wait for it, remove it, or let it take replicas again."""
         living = world.living_nodes
         known = catalog.query(ListNodes())
@@ -104,7 +102,7 @@ class NodeChanges(RecurringFault):
         world.counts[f"a node that becomes {command.state.name.lower()}"] += 1
         world.members[catalog.status().id].post(partial(_propose, catalog, command))
 
-    def end(self, world: World) -> None:
+    def end(self, world: Simulation) -> None:
         super().end(world)
         world.network.heal()
         for node in world.nodes:  # After `Silence`, they may not know of their links, and would refuse a new member.
@@ -114,7 +112,7 @@ class NodeChanges(RecurringFault):
 class Replacement:
     """An operator drops a lost node from the ring, and removes it. A member gets a successor."""
 
-    def __init__(self, world: World, dice: Dice, lost: NodeId, interval: Duration) -> None:
+    def __init__(self, world: Simulation, dice: Dice, lost: NodeId, interval: Duration) -> None:
         """`interval`: the time between two commands."""
         self._world: Final = world
         self._dice: Final = dice
@@ -137,7 +135,7 @@ class Replacement:
         is_member, catalog = world.members[lost].is_member, _newest_catalog(world)
         is_known = lost in members if is_member else catalog is None or lost in _present_nodes(catalog)
         rings = [each.known().ring for node in world.nodes if (each := world.members[node].buckets) is not None]
-        is_dropped = any(lost in ring.lost for ring in rings if ring) or (catalog is not None and not rings)
+        is_dropped = any(lost in ring.lost for ring in rings if ring) or (catalog is not None and not any(rings))
         if is_known and not (is_dropped and is_member):
             node = world.nodes[roll(self._dice, len(world.nodes))]
             world.members[node].post(partial(self._remove, node))
@@ -163,7 +161,7 @@ def _propose(group: Group, command: Command) -> None:
     group.propose(Request(encode(command)), lambda reply, error: None)
 
 
-def _newest_catalog(world: World) -> Group | None:
+def _newest_catalog(world: Simulation) -> Group | None:
     """The default group of a running member that has executed all decided entries."""
     groups = [world.members[node].group for node in world.nodes]
     return next((each for each in groups if each is not None and each.applied == world.judge.length), None)
@@ -174,7 +172,7 @@ def _present_nodes(catalog: Group) -> set[NodeId]:
     return {each.id for each in catalog.query(ListNodes()) if each.disk and each.state is not NodeState.REMOVED}
 
 
-def _members_survive(world: World, catalog: Group, left: set[NodeId]) -> bool:
+def _members_survive(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
     """True if the default group can go on with these nodes, and its planner does not take itself for cut off."""
     limits, present, lost = world.damage_limits, _present_nodes(catalog), set(world.nodes) - left
     if limits.damaged or not limits.max_lost or any(world.members[each].has_lost_its_disk for each in world.nodes):
@@ -183,7 +181,7 @@ def _members_survive(world: World, catalog: Group, left: set[NodeId]) -> bool:
     return is_known and len(lost) <= limits.max_lost and 2 * len(left & present) > len(present)
 
 
-def _data_survives(world: World, catalog: Group, left: set[NodeId]) -> bool:
+def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
     """True if these nodes have a quorum of each placed group, and a copy of each write to a bucket."""
     lost = world.destroyed | set(world.all_nodes) - left
     if any(each.sloppy and len(lost) >= each.durable_write for each in catalog.query(ListBuckets()).buckets):
@@ -191,7 +189,7 @@ def _data_survives(world: World, catalog: Group, left: set[NodeId]) -> bool:
     return all(len(set(holders) - left) <= spare for holders, spare in _replica_sets(world, catalog))
 
 
-def _replica_sets(world: World, catalog: Group) -> Iterator[tuple[Collection[NodeId], int]]:
+def _replica_sets(world: Simulation, catalog: Group) -> Iterator[tuple[Collection[NodeId], int]]:
     """The nodes of each group and partition, before and after its change, with the number that may be lost."""
     for group in world.judge.placement.newest.groups.values():
         yield from [(nodes, int(len(nodes) > 2)) for nodes in (group.source, group.target)]

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.database.commands import AddDataGroup, BeginPlacement, Command, encode
 from ostraka.model.ids import MILLISECOND, roll
 from ostraka.model.requests import Request
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import MemberChanges, RecurringFault
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 MAX_GROUPS: Final = 4  # A keyspace with this many groups gains no more.
 
@@ -20,7 +18,7 @@ class ReplicaMoves(RecurringFault):
     name = "replicas move, and keyspaces gain groups"
     mean_interval = 700 * MILLISECOND
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         member = world.members[self._pick(world.nodes)]
         if world.destroyed or any(isinstance(each, MemberChanges) for each in world.faults):
             return  # Random nodes could be those that are gone.

@@ -14,19 +14,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 import google_crc32c
 import msgspec
 
 from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
+from ostraka.simulation.cluster.member import Image
 from ostraka.simulation.cluster.network import Link
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.transport import wire
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.member import Image
-    from ostraka.simulation.cluster.world import World
 
 Lie = Callable[[Any, NodeId, Dice], Sequence[Any]]
 """A function that returns the messages that a traitor sends instead of a correct one.
@@ -35,7 +33,7 @@ It gets the receiver and dice, too.
 """
 
 
-def traitors_of(world: World) -> list[NodeId]:
+def traitors_of(world: Simulation) -> list[NodeId]:
     """The traitors of a run, chosen at the first call.
 
     Their number is the maximum that PBFT tolerates, and at least 1.
@@ -54,13 +52,13 @@ class Twins(RecurringFault):
     name = "a member runs twice"
     mean_interval = 300 * MILLISECOND
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         for node in traitors_of(world):
             if node > 0 and -node not in world.traitors:
                 world.add_twin(node)
         super().begin(world)
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         for node in (node for node in sorted(world.traitors) if node > 0):
             for other in world.nodes:
                 disconnected = (node, -node, 0)[roll(self._dice, 3)]
@@ -81,7 +79,7 @@ class Lies(Fault):
     # The function that alters messages. It is set at the end of this module.
     lie: ClassVar[Lie]
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         traitors_of(world)
         decode = partial(_decode_or_none, msgspec.msgpack.Decoder(world.consensus.message).decode)
         permille = (50, 150, 400)[self.strength - 1]
@@ -139,11 +137,11 @@ class Rollbacks(RecurringFault):
         super().__init__(strength, dice)
         self._images: Final[dict[NodeId, Image]] = {}
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         traitors_of(world)
         super().begin(world)
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         for node in sorted(world.traitors):
             member = world.members[node]
             member.crash()
@@ -159,7 +157,7 @@ class Censors(Fault):
 
     name = "a member is slow, and ignores some others"
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         traitors = traitors_of(world)
         decode = partial(_decode_or_none, msgspec.msgpack.Decoder(world.consensus.message).decode)
         victims = [node for node in world.nodes if roll(self._dice, 3) == 0]

@@ -8,37 +8,29 @@ detect this. Half of the clusters begin with version 1, whose members know no us
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from ostraka.database.commands import COMMAND_VERSION, RELEASED_VERSIONS, DatabaseStatus, ReadStatus, encode
-from ostraka.database.commands import Done as DoneReply
+from ostraka.database.commands import RELEASED_VERSIONS, DatabaseStatus, ReadStatus
 from ostraka.model.ids import MILLISECOND, NodeId, roll
 from ostraka.model.requests import Request
+from ostraka.simulation.cluster.database import NEXT_VERSION, NEXT_VERSION_COMMAND
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import RecurringFault
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
-NEXT_VERSION: Final = COMMAND_VERSION + 1
 VERSIONS: Final = (*RELEASED_VERSIONS, NEXT_VERSION)
-NEXT_VERSION_COMMAND: Final = b"\x91\xcc\xff"
-"""An encoded command that only the next version knows. Its tag is 255."""
-
-NEXT_VERSION_ROW: Final = b"z count"
-DONE_REPLY: Final = encode(DoneReply())
 
 
 class Upgrades(RecurringFault):
     name = "members are restarted with another version"
     mean_interval = 900 * MILLISECOND
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: Simulation) -> None:
         super().begin(world)
         if not world.now and roll(self._dice, 2) == 0:
             for node in world.nodes:
                 world.members[node].version = 1
 
-    def inject(self, world: World) -> None:
+    def inject(self, world: Simulation) -> None:
         """Upgrade or downgrade one member.
 
         No member is downgraded after the cluster has begun to use the next version.
@@ -57,7 +49,7 @@ class Upgrades(RecurringFault):
         world.counts["a member with another version"] += 1
         world.crash(member.node)
 
-    def _use_next_version(self, world: World, node: NodeId) -> bool:
+    def _use_next_version(self, world: Simulation, node: NodeId) -> bool:
         """Propose the new command if this member knows that all members have the next version.
 
         Returns True if it was proposed.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import traceback
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from ostraka.database.commands import Range
 from ostraka.model.ids import Index, NodeId
@@ -13,16 +13,15 @@ from ostraka.model.machine import Outcome
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
+from ostraka.simulation.cluster.base import BaseCluster
+from ostraka.simulation.cluster.computer import Process
+from ostraka.simulation.cluster.member_churn import MemberChurn
 from ostraka.simulation.judges.log_recorder import LogRecorder, name_both
 from ostraka.simulation.judges.multipaxos import MultiPaxosJudge
 from ostraka.simulation.judges.pbft import PbftJudge
 from ostraka.simulation.judges.placement import PlacementJudge
 from ostraka.simulation.judges.raft import RaftJudge
 from ostraka.simulation.judges.replay import Replay, is_same_outcome
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.computer import Process
-    from ostraka.simulation.cluster.world import World
 
 
 class EngineJudge(Protocol):
@@ -56,7 +55,7 @@ class GenericJudge:
 
     invariants: Sequence[object] = ()
 
-    def __init__(self, world: World) -> None: ...
+    def __init__(self, world: BaseCluster) -> None: ...
     def began(self, node: NodeId, replica: Any) -> None: ...
     def died(self, node: NodeId) -> None: ...
     def forget_promises(self, node: NodeId) -> None: ...
@@ -67,7 +66,7 @@ class GenericJudge:
         return (replica.status(),)
 
 
-ENGINE_JUDGES: Final[Mapping[str, Callable[[World], EngineJudge]]] = {
+ENGINE_JUDGES: Final[Mapping[str, Callable[[BaseCluster], EngineJudge]]] = {
     "raft": RaftJudge,
     "multipaxos": MultiPaxosJudge,
     "pbft": PbftJudge,
@@ -84,11 +83,12 @@ class Judge:
     Traitors are not checked.
     """
 
-    def __init__(self, world: World, engine: str) -> None:
+    def __init__(self, world: BaseCluster, member_churn: MemberChurn) -> None:
         self.has_one_history = True  # False: an operator makes disks go back, so `judges.mishaps` takes over.
         self.replay: Final = Replay(world.consensus.signs)
         self.effects: Final = self.replay.effects
         self._world: Final = world
+        self._member_churn: Final = member_churn
         # All decided entries, with the outcomes of their first execution.
         self._order: Final[list[tuple[Entry, Outcome]]] = []
         self._applied: Final[dict[NodeId, Index]] = {}  # The last entry that each running process has executed.
@@ -97,7 +97,7 @@ class Judge:
         self._last_leader: Process | None = None
         self._generations: Final[dict[NodeId, int]] = {}  # The highest generation of each recovered node's log.
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
-        self._engine_judge: Final = ENGINE_JUDGES.get(engine, GenericJudge)(world)
+        self._engine_judge: Final = ENGINE_JUDGES.get(world.consensus.name, GenericJudge)(world)
         # Called with the node after each of its turns.
         self.placement: Final = PlacementJudge(world)
         self.on_turn: Final[list[Callable[[NodeId], None]]] = []
@@ -179,7 +179,7 @@ class Judge:
             self._compare_digests(node, entry.index)
             self._world.workload.applied(outcome)
             if entry.members is not None:
-                self._world.member_churn.decided(entry.members)
+                self._member_churn.decided(entry.members)
             return
         first, first_outcome = self._order[entry.index - 1]
         assert entry == first, f"n{node} executes {name_both(entry, first)} was executed at this index"

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,9 +29,8 @@ from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.sharding.commands import CLOSED, ListPrepared, ReadClock
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.base import BaseCluster
+from ostraka.simulation.judges.judge import Judge
 
 DEFAULT: Final = ""  # The name of the default keyspace, as clients give it.
 PREFIX: Final = b"k"  # Only keys with this prefix are checked.
@@ -167,7 +166,7 @@ class KeyspaceHistory:
 class KeyspaceJudge:
     """Observes all keyspaces, and checks the clients' calls at the end of a run."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseCluster, judge: Judge) -> None:
         self.calls: Final[list[KeyspaceCall]] = []  # The calls that have succeeded.
         # The revisions of the compactions that were not refused, by the name of the keyspace. The revisions before the
         # first one of a keyspace count as compacted, too.
@@ -176,6 +175,7 @@ class KeyspaceJudge:
         # executed again in a new keyspace of the same name. Only one effect in each keyspace is allowed.
         self.unbound: Final[set[str]] = set()
         self._world: Final = world
+        self._judge: Final = judge
         self._histories: Final = {0: KeyspaceHistory(DEFAULT, 0, 0)}  # By the number of the keyspace.
         self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}  # The last replica of each node and group.
         self._repeatable: set[str] = set()  # The part of `unbound` that an earlier keyspace has executed.
@@ -188,7 +188,7 @@ class KeyspaceJudge:
         for notice in outcome.notices:
             if isinstance(notice, CreateKeyspace | CreatePlacedKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
                 name = creation_name(notice.name, isinstance(notice, DeleteKeyspace | DeleteClosedKeyspace))
-                self._world.judge.effects.took_effect(name, f"in entry {self._world.judge.length}")
+                self._judge.effects.took_effect(name, f"in entry {self._judge.length}")
             if isinstance(notice, DeleteClosedKeyspace):  # No workload forces a deletion.
                 assert notice.number in self._closed, f"keyspace {notice.number} is deleted, but its ledger is open"
 
@@ -252,7 +252,7 @@ class KeyspaceJudge:
                 self._histories[right[0]].has_answered(call)
 
     def _report_effects(self, history: KeyspaceHistory) -> None:
-        effects, seen = self._world.judge.effects, set[str]()
+        effects, seen = self._judge.effects, set[str]()
         for revision, values in sorted(history.changes.items()):
             names = {value.decode() for value in values.values() if value is not None}
             if not names and revision <= min(history.locked_since.values(), default=NEVER):

@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.database import mvcc
 from ostraka.model.ids import DEFAULT_GROUP, NodeId
 from ostraka.node.snapshots.state_location import Descriptor, group_prefix
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.base import BaseCluster
 
 Values = dict[bytes, bytes]
 
@@ -48,7 +46,7 @@ class Answers:
 class LastCopies:
     """Only the operator destroys data: a write to a sharded keyspace that is in some node's table stays in one."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world
         self._holders: dict[tuple[bytes, bytes], list[NodeId]] = {}
 

@@ -6,7 +6,7 @@ The checks of promises also prove that every Save was durable before the Send th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -27,10 +27,8 @@ from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Leader
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind
+from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.judges.frames import decode_message
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 LOWEST_BALLOT: Final = Ballot(1, 0)  # The lowest possible ballot.
 
@@ -40,7 +38,7 @@ _decode = msgspec.msgpack.Decoder(MultiPaxosMessage).decode
 class MultiPaxosJudge:
     """The judge for Multi-Paxos. Implements `judge.EngineJudge`."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all

@@ -6,7 +6,7 @@ crash would later contradict itself.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -25,10 +25,8 @@ from ostraka.consensus.pbft.messages import (
 )
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.model.ids import Index, NodeId
+from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.judges.frames import decode_message
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 _decode = msgspec.msgpack.Decoder(PbftMessage).decode
 
@@ -36,7 +34,7 @@ _decode = msgspec.msgpack.Decoder(PbftMessage).decode
 class PbftJudge:
     """The judge for PBFT. Implements `judge.EngineJudge`."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all

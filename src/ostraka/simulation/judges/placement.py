@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.model.ids import SECOND, Duration, GroupId, Index, NodeId
 from ostraka.model.machine import Outcome
@@ -13,9 +13,7 @@ from ostraka.node.group import Group
 from ostraka.node.placement.findings import missing_replicas
 from ostraka.node.placement.overview import Contact
 from ostraka.node.placement.planner import plan
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.base import BaseCluster
 
 SETTLING_TIMEOUT: Final[Duration] = 15 * SECOND
 
@@ -23,7 +21,7 @@ SETTLING_TIMEOUT: Final[Duration] = 15 * SECOND
 class PlacementJudge:
     """Observes the placed replicas of all nodes."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseCluster) -> None:
         self.newest = Placements()  # The newest placements that any node has seen.
         self._world: Final = world
         self._observed: Final[dict[tuple[NodeId, GroupId], Group]] = {}

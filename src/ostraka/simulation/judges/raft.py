@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ostraka.consensus.raft import leader_lease
 from ostraka.consensus.raft.invariants import CommittedIsDurable, Invariants
@@ -12,10 +12,8 @@ from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Leader
 from ostraka.model.ids import Index, NodeId, Position
 from ostraka.model.requests import Members
+from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.judges.persistence_check import PersistenceCheck
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 
 class _Rollback(NamedTuple):
@@ -29,7 +27,7 @@ class _Rollback(NamedTuple):
 class RaftJudge:
     """The judge for Raft. Implements `judge.EngineJudge`."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world
         self._last: Final[dict[NodeId, Position]] = {}  # The last log position of each running process.
         self._rollbacks: Final[dict[NodeId, _Rollback]] = {}  # Not yet noticed by their members.
@@ -84,7 +82,7 @@ class RaftJudge:
         committed = [members for index, members in replica.configurations if 0 < index <= replica.commit]
         if committed:
             # The first members are not in the log. A node that has joined later knows none in their place.
-            own = committed[-1] if committed[-1].voters else self._world.member_churn.first
+            own = committed[-1] if committed[-1].voters else self._world.config.members
             first = self._configurations.setdefault(replica.commit, own)
             assert first == own, f"n{node} has {committed[-1]} at {replica.commit}, and others {first}"
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
+from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -21,13 +21,10 @@ from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.ids import Index
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry, Request, unpack
-from ostraka.simulation.faults.upgrades import NEXT_VERSION_COMMAND
+from ostraka.simulation.cluster.database import NEXT_VERSION_COMMAND, SideMachine
 from ostraka.simulation.judges.auth_model import AuthModel
 from ostraka.simulation.judges.effects import Effects
 from ostraka.simulation.judges.reference import Reference, plain
-
-if TYPE_CHECKING:
-    from ostraka.simulation.workloads.own_machine import OwnMachine
 
 _MODELLED: Final = (
     commands.Put,
@@ -84,7 +81,7 @@ class Replay:
         self.executed: Final[dict[tuple[int, int], bytes]] = {}
         # The refusals that a session does not store, with the request's session and number. A retry may be executed.
         self.passing_refusals: Final[set[tuple[int, int, bytes]]] = set()
-        self.own_machine: OwnMachine | None = None  # The user's own state machine, if the workload has one.
+        self.own_machine: SideMachine | None = None  # The user's own state machine, if the workload has one.
         # Called with each decided request to replicated objects, and its reply.
         self.on_calls: Callable[[Request, commands.Calls, bytes], None] = lambda request, calls, reply: None
         self._reference: Final = Reference()

@@ -6,11 +6,10 @@ must become equal, and `checkers.buckets` checks the history.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -26,9 +25,8 @@ from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Request
-from ostraka.node.group import Group
-from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.data_loss import OlderDisks
 from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault, MemberChanges
@@ -38,14 +36,11 @@ from ostraka.simulation.judges.buckets import differences
 from ostraka.simulation.tools.trace import node_name
 from ostraka.simulation.workloads.histories import Call, RecordedWorkload
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
 CONVERGENCE_TIMEOUT: Final[Duration] = 30 * SECOND
 """The time in which all replicas must become equal after the faults."""
 BUCKET_FAULTS: Final = tuple([each for each in COMMON_FAULTS if each is not Upgrades])
 """The faults that each run may draw. Older versions have no buckets."""
-START_TIME_OF_DAY: Final = 1_800_000_000 * SECOND  # The time of day at the start of the run.
+
 
 TYPES: Final = {
     "carts": ValueType.ADD_WINS_SET,
@@ -74,7 +69,7 @@ class BucketClients(RecordedWorkload):
     min_fault_duration = 8 * SECOND  # The members notice changes of the ring once a second.
     uses_data_nodes = True
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         if world.consensus.signs:
             raise ConfigurationError("PBFT does not run this workload; use raft or multipaxos")
         super().__init__(world, dice)
@@ -90,21 +85,9 @@ class BucketClients(RecordedWorkload):
             self._quorums = (self._quorums[0], 2, 2)
         self._changes: Final[list[tuple[Call, Change]]] = []  # Changes that no coordinator has made yet, for the trace.
         self._traced: Final[set[Count]] = set()  # The numbers of the tasks that were checked for changes.
-        self._skews: Final[dict[NodeId, Duration]] = defaultdict(self._draw_skew)
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         return draw_faults(self._world.dice, BUCKET_FAULTS)
-
-    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets:
-        """Start the buckets of a node, before its host starts."""
-        skew, keyspaces = self._skews[node], self._world.members[node].keyspaces
-        assert keyspaces is not None, "they are opened first"
-        return Buckets(host, group, keyspaces, lambda: START_TIME_OF_DAY + self._world.now + skew)
-
-    def _draw_skew(self) -> Duration:
-        """The error of a member's time of day. One in four is wrong by up to an hour."""
-        largest = 3_600 * SECOND if not roll(self._dice, 4) else 100 * MILLISECOND
-        return roll(self._dice, 2 * largest) - largest
 
     def begin(self) -> None:
         super().begin()

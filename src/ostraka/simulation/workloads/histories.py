@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.checkers import domain
 from ostraka.checkers.history import Event, FrozenMap, Operation, Type, Value, operations
@@ -24,9 +24,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.simulation import Simulation
 
 Program = Generator[commands.Command, Any, Value]
 
@@ -53,12 +51,12 @@ class Call:
 
 
 class RecordedWorkload:
-    """The base class of the workloads that record a history. Implements `registers.Workload`.
+    """The base class of the workloads that record a history. Implements `Workload`.
 
     Subclasses define the operations of the clients, and the check of the history.
     """
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.history: Final[list[Event]] = []
         self._world: Final = world
@@ -436,7 +434,7 @@ class AppendedLists(RecordedWorkload):
         )
 
 
-HISTORIES: Final[dict[str, Callable[[World, Dice], RecordedWorkload]]] = {
+HISTORIES: Final[dict[str, Callable[[Simulation, Dice], RecordedWorkload]]] = {
     "bank": Bank,
     "set": GrowingSet,
     "counter": IncrementedCounter,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -24,10 +24,8 @@ from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.histories import Call, Program, RecordedWorkload
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 KEYS: Final = 3
 
@@ -37,7 +35,7 @@ class Levels(RecordedWorkload):
 
     trusts_clocks = True  # Bounded reads do, so no fault makes a clock jump.
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         super().__init__(world, dice)
         self.max_staleness: Final = (5, 40, 300)[roll(dice, 3)] * MILLISECOND
         self._reads: Final[dict[NodeId, LeveledReads]] = {}

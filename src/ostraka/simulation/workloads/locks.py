@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
@@ -24,12 +24,9 @@ from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
-from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.simulation.cluster.computer import MILLION
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.translation.locks import if_created_in
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 ANSWER_TIMEOUT: Final = 300 * MILLISECOND
 """After this time without an answer, a worker asks another node."""
@@ -39,10 +36,8 @@ class NodeServices:
     """The production services for leases and locks on one node."""
 
     def __init__(self, host: Host, group: Group) -> None:
-        election_timeout = 200 * MILLISECOND
         self.renewals: Final = LeaseRenewals(host, group, timeout=SECOND)
         self.lock_queue: Final = LockQueue(host, group, AccessControl(host, group))
-        LeaseExpiry(host, group, election_timeout).start()
 
 
 class Resource:
@@ -81,11 +76,11 @@ class WorkerLease:
 
 
 class Locks:
-    """The workload of leases and locks. Implements `registers.Workload`."""
+    """The workload of leases and locks. Implements `Workload`."""
 
     trusts_clocks = True
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
         self._dice: Final = dice

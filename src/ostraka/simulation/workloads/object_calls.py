@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from msgspec import Raw, inspect, msgpack
 
@@ -33,12 +33,10 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.cluster.workload import Workload
 from ostraka.simulation.judges import hash_orders
 from ostraka.simulation.judges.determinism import Determinism
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-    from ostraka.simulation.workloads.registers import Workload
 
 CHECKPOINT_BYTES: Final = 300  # So small that each run has many checkpoints.
 
@@ -89,9 +87,9 @@ class _RecordingQueue(CallQueue):
 
 
 class ObjectCalls:
-    """The workload. Implements `registers.Workload`."""
+    """The workload. Implements `Workload`."""
 
-    def __init__(self, cls: type, world: World, dice: Dice) -> None:
+    def __init__(self, cls: type, world: Simulation, dice: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
         self._dice: Final = world.dice("workload")
@@ -293,7 +291,7 @@ def draw_value(kind: inspect.Type, dice: Dice) -> Any:
             raise TypeError(f"no value can be drawn for {kind}: define `simulate` in the class")
 
 
-def as_workload(workload: Callable[[World, Dice], Workload] | type) -> Callable[[World, Dice], Workload]:
+def as_workload(workload: Callable[..., Workload] | type) -> Callable[..., Workload]:
     """The workload that this function creates, or that calls the methods of this class."""
     if isinstance(workload, type) and not hasattr(workload, "under_way"):
         return partial(ObjectCalls, workload)

@@ -8,17 +8,15 @@ strictly serializable.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
 from ostraka.model.ids import MILLISECOND, Dice, roll
 from ostraka.model.requests import Request
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.registers import Attempt, Client
 from ostraka.simulation.workloads.transactions import DatabaseOperation, Transactions
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 FIRST_BYTE: Final = b"\xc1"
 """The first byte of the machine's commands and replies. No database command has it, because msgpack never uses it."""
@@ -67,7 +65,7 @@ class OwnMachine(Transactions):
     def look(self, state: Any) -> None:
         """Check the state after each command. Raise AssertionError if it is wrong."""
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         super().__init__(world, world.dice("workload"), 2 + roll(dice, 5), (2, 5, 20)[roll(dice, 3)] * MILLISECOND)
         # The machine's state after all decided commands, computed by a second execution as a check.
         self._state: bytes | None = None

@@ -6,7 +6,7 @@ After a change is acknowledged, no request that begins later may succeed with ol
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
@@ -20,9 +20,7 @@ from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.interactive import Committed
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.simulation import Simulation
 
 CHANGE_INTERVAL: Final[Duration] = 50 * MILLISECOND
 
@@ -30,7 +28,7 @@ CHANGE_INTERVAL: Final[Duration] = 50 * MILLISECOND
 class PermissionChanges:
     """An administrator who changes users and roles again and again, until the faults have ended."""
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         self._world: Final = world
         self._dice: Final = dice
         self._acknowledged = 0  # The newest version of users and roles whose change was acknowledged.

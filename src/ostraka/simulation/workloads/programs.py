@@ -10,38 +10,30 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Final
 
 from ostraka.client import AsyncClient
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, Dice, Duration, NodeId, roll
 from ostraka.model.machine import Outcome
-from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.data_nodes.forwarding import Forwarder
-from ostraka.server.rpc.member import Member
-from ostraka.server.services.router import router_of
-from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.simulation.cluster.client_process import ClientEnd, ClientProcess
-from ostraka.simulation.cluster.member import peer_url
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.cluster.tunnels import Tunnels
 from ostraka.transport.http2.server import ServerConnection
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 CLIENT_FAULTS: Final = ("pause", "cut", "kill")
 """The faults of the programs' processes."""
 
 
 class ClientPort:
-    """The port for clients of one process of a member, with the production services. Implements `Service`."""
+    """The port for clients of one process of a member. Implements `Service`."""
 
     def __init__(
         self,
-        world: World,
+        world: Simulation,
         node: NodeId,
         host: Host,
         group: Group,
@@ -51,28 +43,16 @@ class ClientPort:
         self._world: Final = world
         self._node: Final = node
         self._host: Final = host
-        self._life: Final = world.members[node].computer.life
         self._connections: Final[dict[ClientEnd, ServerConnection]] = {}
         self._flushing: Final[set[ClientEnd]] = set()
-        self._member: Final = Member(
-            host,
-            group,
-            {each: peer_url(each) for each in world.nodes},
-            request_timeout=2 * SECOND,
-            leader_timeout=SECOND,
-            max_request_bytes=1 << 20,
-            max_txn_ops=128,
-            state_size=lambda: 0,
-            keyspaces=world.members[node].keyspaces,
-            buckets=world.members[node].buckets,
-        )
-        self._router = router_of(self._member)
-        self._tunnels: Final = Tunnels(world, node, host.clock, port_of)
-        if isinstance(follower := group.engine, CatalogFollower):
-            forwarder = Forwarder(self._member, cast(Any, self._tunnels), lambda: follower.source)
-            self._router = forwarder.router(self._router, has_own_port=True)
-        else:
-            LeaseExpiry(host, group, 200 * MILLISECOND).start()
+        server = world.members[node].server
+        assert server is not None, "its process runs"
+        self._server: Final = server
+        self._early: Final[list[Callable[[], None]]] = []  # Connections wait until the node is ready.
+        self._tunnels: Final = Tunnels(world, node, port_of)
+        world.members[node].endpoint.dial_port = self._tunnels.open
+        server.on_ready.append(self._serve_early)
+        server.member.on_stop.append(self._shut_down)
         self._tick()
 
     def end(self) -> None:
@@ -90,14 +70,27 @@ class ClientPort:
     def lost(self, connection: ClientEnd) -> None:
         self._post(partial(self._lose, connection))
 
-    def _post(self, callback: partial[None]) -> None:
+    def _post(self, callback: Callable[[], None]) -> None:
         member = self._world.members[self._node]
-        if member.computer.life == self._life:
+        if not self._server.member.ready:
+            self._early.append(callback)
+        elif member.server is self._server:
             member.post(callback)
 
+    def _serve_early(self) -> None:
+        while self._early:
+            self._post(self._early.pop(0))
+
+    def _shut_down(self) -> None:
+        for http2 in list(self._connections.values()):
+            http2.shutdown()
+
     def _open(self, connection: ClientEnd) -> None:
+        if self._server.member.is_stopping:
+            connection.closed_by_member("the member stops")
+            return
         output, now = partial(self._has_output, connection), self._host.clock.now()
-        self._connections[connection] = ServerConnection(self._router, output, now)
+        self._connections[connection] = ServerConnection(self._server.router, output, now)
         self._has_output(connection)
 
     def _feed(self, connection: ClientEnd, data: bytes) -> None:
@@ -128,14 +121,13 @@ class ClientPort:
         """Refuse the calls whose time is over."""
         if not self._host.stopped:
             now = self._host.clock.now()
-            self._member.expire_calls(now)
             for http2 in list(self._connections.values()):
                 http2.expire(now)
             self._host.clock.call_at(now + 100 * MILLISECOND, self._tick)
 
 
 class Programs:
-    """The workload. Implements `registers.Workload`.
+    """The workload. Implements `Workload`.
 
     class Incrementing(Programs):
         async def program(self, client, number):
@@ -151,7 +143,7 @@ class Programs:
     uses_data_nodes = True
     trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.world: Final = world
         self.dice: Final = world.dice("programs")

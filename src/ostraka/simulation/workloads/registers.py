@@ -1,7 +1,6 @@
 """A workload of puts and gets on a few keys. The history of each key must be linearizable.
 
-Each put has a unique value, so the log and the results of reads show which put was executed. The module also defines
-`Workload`, the interface of all workloads.
+Each put has a unique value, so the log and the results of reads show which put was executed.
 """
 
 from __future__ import annotations
@@ -9,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+from typing import Final, Protocol, runtime_checkable
 
 from ostraka.checkers.history import Operation, Type
 from ostraka.checkers.linearizability import check
@@ -20,12 +19,9 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.buckets import Buckets
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-    from ostraka.simulation.faults.fault_plan import PlannedFault
-    from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.faults.fault_plan import PlannedFault
+from ostraka.simulation.faults.faults import Fault
 
 ANSWER_TIMEOUTS: Final = (50, 200, 700)
 """Milliseconds after which a client stops waiting for an answer. Each run draws one value for all clients."""
@@ -94,39 +90,6 @@ class Attempt:
         return f"{self.operation} at n{self.node}"
 
 
-class Workload(Protocol):
-    """The interface of a workload: the clients of a simulated cluster, as the world and the judge use them."""
-
-    @property
-    def served(self) -> dict[NodeId, int]:
-        """Count of successful answers by node.
-
-        The world clears it, and then waits until every node has served a client.
-        """
-
-    def serve(self, node: NodeId, host: Host, group: Group) -> None:
-        """Start the services that the workload needs on a node whose process has just started."""
-
-    def begin(self) -> None: ...
-    def end(self) -> None:
-        """Let the clients make no more calls."""
-
-    def under_way(self) -> Sequence[object]:
-        """The requests that running nodes have not answered yet."""
-
-    def at_rest(self) -> bool:
-        """True if the run need not wait for the workload any more, for example until its leases have expired."""
-
-    def died(self, node: NodeId) -> None:
-        """Forget the open requests of a crashed node. Its answers will never arrive."""
-
-    def applied(self, outcome: Outcome) -> None:
-        """Process the outcome of a newly decided entry."""
-
-    def verdict(self) -> None:
-        """Check the answers of the whole run. Raises AssertionError."""
-
-
 @runtime_checkable
 class StagedWorkload(Protocol):
     """A workload that creates buckets or keyspaces first. This needs a working cluster, so the faults begin later."""
@@ -136,9 +99,6 @@ class StagedWorkload(Protocol):
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         """Draw the faults of the run. `tolerated`: the kinds from which other workloads draw."""
 
-    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
-        """Open the buckets of a node that starts. None: the run has no buckets."""
-
     def set_up(self) -> None:
         """Run the cluster until all is created."""
 
@@ -146,7 +106,7 @@ class StagedWorkload(Protocol):
 class Registers:
     """The workload of puts and gets. Clients use any node. Implements `Workload`."""
 
-    def __init__(self, world: World, dice: Dice, clients: int, keys: int, size: int, pause: Duration) -> None:
+    def __init__(self, world: Simulation, dice: Dice, clients: int, keys: int, size: int, pause: Duration) -> None:
         self.operations: Final[list[ClientOperation]] = []
         self.executed: Final[dict[bytes, int]] = {}  # The revision of each executed put, by value.
         self.served: Final[dict[NodeId, int]] = {}  # Count of successful answers, by node.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from ostraka.checkers.history import Type, Value
 from ostraka.database.commands import (
@@ -22,24 +22,20 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
-from ostraka.node.group import Group
-from ostraka.node.host import Host
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.placement.planner import first_nodes
 from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Split, Write
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.histories import Call, OperationFailed, RecordedWorkload
 from ostraka.simulation.workloads.permission_changes import PermissionChanges
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 MAX_ATTEMPTS: Final = 10
 """Attempts of a transaction, and calls for each attempt."""
@@ -123,7 +119,7 @@ class ShardedWorkload(RecordedWorkload):
     CHANGES_USERS = True
     KEYS: ClassVar[tuple[bytes, ...]]  # The second group begins with the second key. Ranges may be split at each.
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         if world.consensus.signs:
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         super().__init__(world, dice)
@@ -168,9 +164,6 @@ class ShardedWorkload(RecordedWorkload):
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         return draw_faults(self._world.dice, tolerated)
-
-    def open_buckets(self, node: NodeId, host: Host, group: Group) -> None:
-        """Open none."""
 
     def set_up(self) -> None:
         self._world.wait_until(lambda: any(map(self._is_served, self._world.nodes)), "keyspaces were created")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.checkers import domain
 from ostraka.checkers.history import FrozenMap, Operation, Value
@@ -28,12 +28,9 @@ from ostraka.database.commands import (
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, roll
 from ostraka.model.requests import Request
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.histories import OperationFailed
 from ostraka.simulation.workloads.sharded import Program, ShardedWorkload, Transaction
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
 
 Step = tuple[str, int, int | None]
 
@@ -195,7 +192,7 @@ class ShardedBookings(ShardedWorkload):
         return room.decode()
 
 
-WORKLOADS: Final[Sequence[Callable[[World, Dice], ShardedWorkload]]] = (
+WORKLOADS: Final[Sequence[Callable[[Simulation, Dice], ShardedWorkload]]] = (
     ShardedLists,
     ShardedRegisters,
     ShardedBank,
@@ -203,6 +200,6 @@ WORKLOADS: Final[Sequence[Callable[[World, Dice], ShardedWorkload]]] = (
 )
 
 
-def any_sharded(world: World, dice: Dice) -> ShardedWorkload:
+def any_sharded(world: Simulation, dice: Dice) -> ShardedWorkload:
     """One of the workloads."""
     return WORKLOADS[roll(dice, len(WORKLOADS))](world, dice)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.checkers.history import Operation, Value
 from ostraka.database.commands import LeaseGrant, LeaseGranted, LeaseRevoked, Put, PutDone, Range, RangeDone
@@ -20,11 +20,9 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Together, Work
 from ostraka.sharding.writes.batches import MIN_TICKETS_TO_WAIT
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import MAX_DRIFT
 from ostraka.simulation.workloads.sharded import Program, ShardedWorkload
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 SHORTEST_LIFE: Final = SECOND * 1_000_000 // (1_000_000 + MAX_DRIFT)
 """The TTL of one second, on the fastest clock."""
@@ -49,7 +47,7 @@ class ShardedLeases(ShardedWorkload):
     CHANGES_USERS = False
     trusts_clocks = True  # Leases do, so no fault makes a clock jump.
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         super().__init__(world, dice)
         self._leases: Final[list[_Lease]] = []
         self._reads: Final[list[tuple[Instant, Instant, RangeDone]]] = []  # With the times of call and answer.

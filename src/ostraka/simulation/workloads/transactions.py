@@ -9,7 +9,7 @@ read has a revision in this order.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.database import commands
 from ostraka.errors import OstrakaError, OutcomeUnknown
@@ -17,10 +17,8 @@ from ostraka.model.ids import Dice, Duration, Instant, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.registers import Attempt, Client, ClientOperation, Registers
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 KEYS: Final = (b"k", b"k\0", b"ka", b"kb", b"l", b"m")
 RANGE_ENDS: Final = (b"", b"kz", b"l\0", b"\0")
@@ -43,7 +41,7 @@ class DatabaseOperation(ClientOperation):
 class Transactions(Registers):
     """The workload of KV requests. Its clients wait, time out and retry like those of `Registers`."""
 
-    def __init__(self, world: World, dice: Dice, clients: int, pause: Duration) -> None:
+    def __init__(self, world: Simulation, dice: Dice, clients: int, pause: Duration) -> None:
         super().__init__(world, dice, clients, len(KEYS), 1, pause)
         self._known_revision = 1
         self._numbers = 0  # Count of requests without a session. Only the judge uses their numbers.

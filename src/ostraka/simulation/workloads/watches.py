@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
+
+from msgspec.structs import replace
 
 from ostraka.api import etcd
 from ostraka.checkers.watch import Event, Pair, Request, Response, Watch, check
@@ -18,23 +20,18 @@ from ostraka.database import commands
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import OstrakaError
 from ostraka.model import requests
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
+from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.services.router import router_of
+from ostraka.server.rpc.member import ServedBy
 from ostraka.server.services.watch import service as production
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.translation import watches
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
 KEYS: Final = (b"", b"\0", b"a", b"a\0", b"ab", b"b", b"\xff")
-EXPIRY_INTERVAL: Final = 20 * MILLISECOND  # Time between two checks for expired requests.
-LEADERLESS_TIMEOUT: Final = 300 * MILLISECOND  # A stream that requires a leader ends after this time without one.
 
 
 class WatchCall:
@@ -114,9 +111,9 @@ class Watcher:
 
 
 class Watches:
-    """The workload of writers and watchers. Implements `registers.Workload`."""
+    """The workload of writers and watchers. Implements `Workload`."""
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         self.served: Final[dict[NodeId, int]] = {}
         self.records: Final[list[Watch]] = []
         self.history: Final[list[Event]] = []
@@ -126,7 +123,8 @@ class Watches:
         self._pause: Final = (3, 20)[roll(dice, 2)]  # Mean milliseconds between two requests of a writer.
         watchers = [Watcher(number, roll(dice, 3) == 0) for number in range(2 + roll(dice, 4))]
         self._watchers: Final = watchers[: world.scenario.clients or None]
-        self._limits: Final = WatchLimits(
+        world.config.flags = replace(world.config.flags, watch_progress_interval=production.MIN_PROGRESS_INTERVAL)
+        world.config.watch_limits = WatchLimits(
             deliveries_per_turn=(1, 10, 256)[roll(dice, 3)],
             history_changes=(1, 5, 500)[roll(dice, 3)],
             stream_bytes=(100, 1000, 1 << 20)[roll(dice, 3)],
@@ -144,29 +142,14 @@ class Watches:
     # Methods that the world and the judge call.
 
     def serve(self, node: NodeId, host: Host, group: Group) -> None:
-        member = Member(
-            host,
-            group,
-            {},
-            request_timeout=SECOND,
-            leader_timeout=LEADERLESS_TIMEOUT,
-            max_request_bytes=0,
-            max_txn_ops=128,
-            state_size=lambda: 0,
-        )
-        router_of(member, production.MIN_PROGRESS_INTERVAL, self._limits)
-        self._services[node] = member.served.default.watch
+        server = self._world.members[node].server
+        assert server is not None, "its process has just started"
+        self._services[node] = server.member.served.default.watch
 
         def installed() -> None:
             self._world.counts["a snapshot install with open watches"] += bool(self._services[node].watchers.count)
 
         group.on_installed.append(installed)
-
-        def expire_calls() -> None:
-            member.expire_calls(host.clock.now())
-            host.clock.call_at(host.clock.now() + EXPIRY_INTERVAL, expire_calls)
-
-        expire_calls()
 
     def begin(self) -> None:
         for _ in range(self._writers)[: self._world.scenario.clients or None]:

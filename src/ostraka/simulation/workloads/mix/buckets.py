@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from ostraka.api import etcd
@@ -17,11 +17,9 @@ from ostraka.client.buckets import AsyncRegister
 from ostraka.errors import NotExecuted
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.buckets import BucketClients, assert_none, bucket_of, operations_of
 from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 TYPES: Final = {
     "carts": ValueType.ADD_WINS_SET,
@@ -61,7 +59,7 @@ class BucketCalls(BucketClients):
 
     min_fault_duration = 4 * SECOND
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         super().__init__(world, dice)
         self.types = {name: TYPES[name] for name in draw_weights(dice, [pick(dice, [*TYPES]) for _ in range(4)])}
         self.keys = tuple(f"{name} {number}" for name in self.types for number in range(KEYS_PER_BUCKET))

@@ -6,14 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 from ostraka.client import AsyncClient
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Dice, NodeId, roll
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.simulation import Simulation
 
 T = TypeVar("T")
 
@@ -54,7 +52,7 @@ class Clients(AsyncExitStack):
 class Caller:
     """A part of a program that makes one call after the other."""
 
-    def __init__(self, world: World, name: str, clients: Clients, node: NodeId) -> None:
+    def __init__(self, world: Simulation, name: str, clients: Clients, node: NodeId) -> None:
         """`node`: its only endpoint. 0: all nodes, so that retries go to other ones."""
         self.name: Final = name
         self.node: Final = node

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.checkers.history import operations
 from ostraka.client import AsyncClient
@@ -17,10 +17,8 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.placement import DEFAULT_REPLICAS
-from ostraka.node.group import Group
-from ostraka.node.host import Host
-from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.simulation.cluster.client_process import ClientProcess
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
@@ -31,9 +29,6 @@ from ostraka.simulation.workloads.mix.caller import Action, Caller, Clients, pic
 from ostraka.simulation.workloads.mix.keyspaces import DefaultCalls, KeyspaceCalls, ShardedCalls
 from ostraka.simulation.workloads.programs import CLIENT_FAULTS, Programs
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
 RETRY_PAUSE: Final = 0.05  # Seconds between two attempts of a call that must succeed.
 
 
@@ -42,13 +37,13 @@ class Mix(Programs):
 
     min_fault_duration = BucketCalls.min_fault_duration  # Ranges move, and rings change, in steps of one second.
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         super().__init__(world, dice)
         dice = world.dice("mix")
         features = 1 if world.consensus.signs else 1 + roll(dice, 7)  # PBFT has only the default keyspace.
         names = ("one", "two")[: pick(dice, (1, 1, 1, 2))] if features & 2 else ()
         self.places_replicas: Final = bool(names)
-        self._judge: Final = KeyspaceJudge(world)
+        self._judge: Final = KeyspaceJudge(world, world.judge)
         self._sharded: Final = [ShardedCalls(world, self._judge, name) for name in names]
         default = [DefaultCalls(world, self._judge, DEFAULT)] if features & 1 else []
         self._keyspaces: Final[Sequence[KeyspaceCalls]] = [*default, *self._sharded]
@@ -81,9 +76,6 @@ class Mix(Programs):
         if self._sharded and len(self.world.all_nodes) > DEFAULT_REPLICAS:
             own.append(PlannedFault(ReplicaMoves))
         return [*[each for each in drawn if roll(dice, one_in) == 0], *own]
-
-    def open_buckets(self, node: NodeId, host: Host, group: Group) -> Buckets | None:
-        return None if self._buckets is None else self._buckets.open_buckets(node, host, group)
 
     def begin(self) -> None:
         self.world.judge.on_turn.append(self._judge.observe)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.checkers import watch
@@ -25,7 +25,8 @@ from ostraka.client import (
 from ostraka.client.kv import AsyncKV
 from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refused
 from ostraka.model.ids import Dice, roll
-from ostraka.simulation.cluster.data_nodes import DATA_NODE_IDS
+from ostraka.simulation.cluster.network import DATA_NODE_IDS
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.judges.keyspaces import (
     PREFIX,
     KeyspaceCall,
@@ -36,9 +37,6 @@ from ostraka.simulation.judges.keyspaces import (
 )
 from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
 KEYS: Final = tuple(PREFIX + b"%d" % number for number in range(5))
 ALL_KEYS: Final[Span] = (KEYS[0], PREFIX + b"9")
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
@@ -47,7 +45,7 @@ _SERVICE: Final = "/ostraka.v1.Keyspaces"
 class KeyspaceCalls:
     """The calls that all keyspaces have."""
 
-    def __init__(self, world: World, judge: KeyspaceJudge, name: str) -> None:
+    def __init__(self, world: Simulation, judge: KeyspaceJudge, name: str) -> None:
         self.name: Final = name
         self._world: Final = world
         self._judge: Final = judge

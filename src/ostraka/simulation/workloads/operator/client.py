@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ostraka.database.commands import Command, Compare, Failure, Put, Range, RangeDone, Txn, decode_reply, encode
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.model.ids import SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.routes import Done
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.judges.mishaps import Answers, Values
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 DEFAULT: Final = "default"
 SHARDED: Final = "sharded"
@@ -26,7 +24,7 @@ _ALL_KEYS: Final = Range(b"a", b"z")
 class MarkingClient:
     """Appends marks to keys of the default keyspace and of a sharded one: see `judges.mishaps`."""
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         self.judges: dict[str, Answers] = {}  # By keyspace. Empty while answers may be wrong.
         self._world: Final = world
         self._dice: Final = dice

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -23,17 +23,16 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults import faults
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults, name_of
+from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.mishaps import MISHAPS, Mishap, OlderCopies
+from ostraka.simulation.faults.volumes import Volume, new_volume, snapshot_of
 from ostraka.simulation.judges.mishaps import LastCopies, Values
 from ostraka.simulation.tools.trace import FaultInjected, FaultsEnded
 from ostraka.simulation.workloads.operator.client import DEFAULT, KEYS, SHARDED, MarkingClient, values_of
-from ostraka.simulation.workloads.operator.volumes import Volume, new_volume, snapshot_of
 from ostraka.simulation.workloads.sharded import change_any_range
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 T = TypeVar("T")
 
@@ -50,7 +49,7 @@ MAX_ATTEMPTS: Final = 5  # Of a command that the operator repeats.
 class Operator:
     """No answer is wrong once all nodes have met, and no node deletes the last copy of a write."""
 
-    def __init__(self, world: World, dice: Dice) -> None:
+    def __init__(self, world: Simulation, dice: Dice) -> None:
         if world.consensus.signs:
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         self.served: Final[dict[NodeId, int]] = {}
@@ -90,7 +89,7 @@ class Operator:
                     self.work()
         world.trace.add(FaultsEnded)
         world.faults_ended = True
-        for fault in world.faults:
+        for fault in cast("Sequence[Fault]", world.faults):
             fault.end(world)
         self.meet()
         self._client.begin_judging()

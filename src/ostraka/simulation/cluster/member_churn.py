@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.consensus.quorum import weak
 from ostraka.database.cluster.members import signer_id
-from ostraka.database.commands import AddMember, encode
+from ostraka.database.commands import AddMember, ListBuckets, ListKeyspaces, encode
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members, Request
@@ -28,12 +28,10 @@ from ostraka.server.services.cluster.member_changes import (
     MemberRemove,
     MemberUpdate,
 )
+from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.cluster.keys import key_of
 from ostraka.simulation.cluster.member import peer_url
 from ostraka.translation.refusals import Refusal
-
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
 
 MIN_MEMBERS: Final = 2  # No member is removed from a cluster of this size.
 MAX_MEMBERS: Final = 6  # No member is added to a cluster of this size.
@@ -44,16 +42,13 @@ CHANGE_TIMEOUT: Final[Duration] = 2 * SECOND  # A requested change is abandoned 
 class MemberChurn:
     """The members of the latest decided configuration, and the removed members that are still running."""
 
-    def __init__(self, world: World, first: Members, dice: Dice) -> None:
-        self.first: Final = first
-        self.members = first
+    def __init__(self, world: BaseCluster, dice: Dice) -> None:
+        self.members = world.config.members
         self.removed: Final[set[NodeId]] = set()
         self.replacing: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
         self._world: Final = world
         self._dice: Final = dice
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.
-        # The node whose key a member has, by member id. Needed with PBFT, where a member's id is computed from its key.
-        self.keys_of: Final[dict[NodeId, NodeId]] = {}
 
     # Methods that the judge and the world call.
 
@@ -156,7 +151,7 @@ class MemberChurn:
             case _ if len(members.everyone()) < MAX_MEMBERS:
                 new = self._new_id()
                 urls = (peer_url(new),)
-                self.keys_of[signer_id(urls, key_of(new))] = new
+                world.config.keys_of[signer_id(urls, key_of(new))] = new
                 create = partial(_add, urls, key_of(new))
             case _:
                 return
@@ -192,7 +187,7 @@ class MemberChurn:
             assert host is not None and group is not None, "called in a turn of its process"
             change = create(host, group, partial(self._answered, asked))
             deadline = world.now + CHANGE_TIMEOUT
-            if member.buckets is not None and isinstance(change, MemberRemove):
+            if member.buckets is not None and member.buckets.known().ring and isinstance(change, MemberRemove):
                 change.obstacle = partial(member.buckets.removal_refusal, change.node)
                 deadline += HANDOVER_TIMEOUT
             change.abandoned = lambda: world.now > deadline or member.host is not host
@@ -225,8 +220,12 @@ class MemberChurn:
 
         # With buckets, the old member must hand over its data first. With sharded keyspaces, the new one must get their
         # logs first, since it accepts no connection of a removed leader. This interface waits for neither.
-        is_plain = member.buckets is None and member.keyspaces is not None and not member.keyspaces.known()
-        if member.group is not None and is_plain and now.voters and not now.outgoing:
+        is_plain = (
+            member.group is not None
+            and not member.group.query(ListBuckets()).ring
+            and not member.group.query(ListKeyspaces())
+        )
+        if is_plain and now.voters and not now.outgoing:
             member.post(start)
 
     def _replaced(self, error: OstrakaError | None) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.database.cluster import catalog
 from ostraka.database.commands import (
@@ -20,19 +20,18 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
+from ostraka.simulation.cluster.base import BaseCluster
+from ostraka.simulation.judges.judge import Judge
 
-if TYPE_CHECKING:
-    from ostraka.simulation.cluster.world import World
-
-DATA_NODE_IDS: Final = range(900_001, 901_000)  # Far above the ids that `MemberChurn` draws.
 INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to join, and between two checked requests.
 
 
 class DataNodes:
     """A copy of the catalog equals the members' rows at its version. A data node's request is executed at most once."""
 
-    def __init__(self, world: World) -> None:
-        self.ids: Final[list[NodeId]] = []  # Without those that were removed or destroyed.
+    def __init__(self, world: BaseCluster, judge: Judge) -> None:
+        self.ids: Final = world.data_node_ids
+        self._judge: Final = judge
         self._world: Final = world
         self._dice: Final = world.dice("data nodes")
         self._catalogs: Final[dict[Index, dict[bytes, bytes]]] = {}
@@ -76,7 +75,7 @@ class DataNodes:
 
     def applied(self, group: Group) -> None:
         """Remember the catalog of a member that has executed an entry."""
-        if not self._world.judge.has_one_history:
+        if not self._judge.has_one_history:
             return
         if (self.ids or self._catalogs) and group.applied not in self._catalogs:
             self._catalogs[group.applied] = catalog.rows(group.table)
@@ -89,7 +88,7 @@ class DataNodes:
 
     def are_current(self) -> bool:
         """True if all data nodes have the present catalog."""
-        expected = self._catalogs.get(self._world.judge.length)
+        expected = self._catalogs.get(self._judge.length)
         groups = [self._world.members[node].group for node in self.ids]
         return all(each is not None and not each.log_damage and catalog.rows(each.table) == expected for each in groups)
 
@@ -100,7 +99,7 @@ class DataNodes:
             world.at(world.now + INTERVAL, self.send_requests)
             member = world.members[self.ids[roll(self._dice, len(self.ids))]]
             if member.group is not None:
-                member.post(partial(self._request, member.node, member.group, world.judge.length))
+                member.post(partial(self._request, member.node, member.group, self._judge.length))
 
     def _request(self, node: NodeId, group: Group, decided: Index) -> None:
         def answered(reply: bytes | None, error: OstrakaError | None) -> None:
@@ -111,4 +110,4 @@ class DataNodes:
 
         group.read_index(partial(answered, None))
         unique = Request(encode(TokenRenew((b"%d" % self._dice.getrandbits(64),))))
-        self._world.judge.effects.propose(group, unique, answered)
+        self._judge.effects.propose(group, unique, answered)

@@ -36,6 +36,7 @@ FILES = (
     "reflection_v1.proto",
     "reflection_v1alpha.proto",
     "sessions.proto",
+    "history.proto",
     "mirror.proto",
     "joining.proto",
     "keyspaces.proto",

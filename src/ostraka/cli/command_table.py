@@ -55,6 +55,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "watch": Command("commands.data.watch.watch", "print each change of a key or a range of keys"),
     "export": Command("commands.data.json_lines.export_keys", "print keys and values as JSON Lines"),
     "import": Command("commands.data.json_lines.import_keys", "put keys and values from JSON Lines"),
+    "undo": Command("undo.command.undo", "return keys to an earlier time, or to their state in a backup"),
     "compaction": Command("commands.data.kv.compaction", "delete the history of keys before a revision"),
     "keyspace": Group(
         "create, list and show sharded keyspaces",

@@ -94,6 +94,14 @@ def read_input(first_line: bool = False) -> str:
     return text.partition("\n")[0] if first_line else text
 
 
+def is_confirmed(question: str, in_scripts: bool = True) -> bool:
+    """Ask on the terminal. `in_scripts`: the answer if input or output is not a terminal."""
+    if not all(each is not None and each.isatty() for each in (sys.stdin, sys.stdout, sys.stderr)):
+        return in_scripts
+    print(printable(f"{question} [y/N] "), end="", flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
 def print_error(error: OstrakaError) -> int:
     """Print an error. Returns the exit code."""
     print(printable(f"ostraka: {error}"), file=sys.stderr)

@@ -649,6 +649,13 @@ class SetNodeState(Command, frozen=True, tag=92):
     active: Unsigned = 0  # The change is refused if fewer nodes are active, as after a concurrent drain.
 
 
+class MarkTime(Command, frozen=True, tag=160):
+    """Add a mark to a keyspace's `time_map`. `time`: nanoseconds since 1970. Since version 13."""
+
+    revision: int
+    time: int
+
+
 class SetForked(Command, frozen=True, tag=93):
     """Record that a node has changes of the catalog that the members lack, or no longer. Since version 13."""
 
@@ -910,6 +917,13 @@ class CommitDone(Reply, frozen=True, tag=81):
     revision: int
 
 
+class TimeFound(Reply, frozen=True, tag=160):
+    """A mark of a `time_map`. Revision 0: all marks are later, and `time` is that of the first one."""
+
+    revision: int
+    time: int
+
+
 class CompactDone(Reply, frozen=True, tag=7):
     """The result of a `Compact`. `revision`: the store's current one."""
 
@@ -1074,7 +1088,7 @@ _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision 
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeasesOver | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
 _NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked
-_CheckCommand = SetAlarm | CompareStates | ReportHash
+_CheckCommand = SetAlarm | CompareStates | ReportHash | MarkTime
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire
 _LeaseReply = LeaseGranted | LeaseRevoked | LeaseRenewed | LeaseExpired | LeaseTimeLeft
@@ -1116,6 +1130,7 @@ decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(
     | CommitDone
     | Deleting
     | CompactDone
+    | TimeFound
     | SweepDone
     | AuthDone
     | TokenCreated

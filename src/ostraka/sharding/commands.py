@@ -26,12 +26,14 @@ from ostraka.database.commands import (
     LeaseGrant,
     LeaseId,
     LeaseRenewed,
+    MarkTime,
     Put,
     Range,
     Reply,
     ReserveKeys,
     Response,
     SessionBegun,
+    TimeFound,
     Txn,
     TxnDone,
     Unsigned,
@@ -905,6 +907,12 @@ class VersionPage(msgspec.Struct, frozen=True, gc=False):
     more: bool  # More versions up to `upto` may follow.
 
 
+class FindTime(Command, frozen=True, tag=161):
+    """Look a time up in the ledger's `time_map`. Reply: `TimeFound`. Since command version 13."""
+
+    time: int
+
+
 class ListHeldRanges(msgspec.Struct, frozen=True, gc=False):
     """Read the states of all key ranges in a data group. Answer: `HeldRanges`."""
 
@@ -958,13 +966,14 @@ _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
 _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
-_LedgerCommand = _DecisionCommand | Sweep | Floored | RaiseClock | _RangeCommand | _PermissionCommand
+_ClockCommand = RaiseClock | MarkTime | FindTime
+_LedgerCommand = _DecisionCommand | Sweep | Floored | _ClockCommand | _RangeCommand | _PermissionCommand
 _LockCommand = (
     Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys
 )
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
-_LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged
+_LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged | TimeFound
 _LockReply = Prepared | LockedFirst | TooManyKeys | BatchPrepared | Executed | Reserved
 _DataReply = _LockReply | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 

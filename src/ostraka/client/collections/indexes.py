@@ -53,18 +53,11 @@ class Schema(msgspec.Struct, forbid_unknown_fields=True):
         return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
 
 
-class Indexes:
-    """The indexes of one collection. `declared`: those that this program uses."""
+class IndexEntries:
+    """The entries that the rows of one collection need. They follow from a row's JSON, without its class."""
 
-    def __init__(self, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
+    def __init__(self, name: str) -> None:
         self._name: Final = name
-        self._type: Final = row_type
-        self._key: Final = row_type.key
-        self.is_key_checked = False  # True if the key has its stored form, which never changes.
-        self._sampled: Final[set[str]] = set()  # Fields without a stored form that were compared with some rows.
-        self._forms_key: Final = f"{name}/@forms".encode()  # Older clients forbid further parts in the schema.
-        self._schema_key: Final = f"{name}/@schema".encode()
-        self.declared: Final = declared
         self.row_prefix: Final = f"{name}/@row/".encode()
 
     def prefix_of(self, index: IndexSchema) -> bytes:
@@ -74,6 +67,54 @@ class Indexes:
     def marks_of(self, index: IndexSchema) -> bytes:
         """The common prefix of the marks for rows that were written without a field of this index: see `reading`."""
         return f"{self._name}/@incomplete/{index.name}/".encode()
+
+    async def changed_entries(
+        self, t: AsyncTransaction, index: IndexSchema, key: bytes, row: bytes | None
+    ) -> dict[bytes, bytes | None]:
+        old, new = None, None if row is None else self.entry(index, key, row)
+        if (before := await t._value(self.row_prefix + key)) is not None:
+            with suppress(ValueError):  # Such a row stops a build, so it must be possible to replace it.
+                old = self.entry(index, key, before)
+        writes: dict[bytes, bytes | None] = {}
+        if (is_incomplete := lacks_field(row, index.fields)) or lacks_field(before, index.fields):
+            writes[self.marks_of(index) + key] = key if is_incomplete else None
+        if old == new:
+            return writes
+        # In an incomplete unique index, the entry may belong to another row with the same values.
+        if old is not None and (index.state == "ready" or await t._value(old) == key):
+            writes[old] = None
+        if new is not None:
+            await self._require_unused(t, index, new, key)
+            writes[new] = key
+        return writes
+
+    def entry(self, index: IndexSchema, key: bytes, row: bytes) -> bytes:
+        """The key of a row's entry. Its value is the row's key. Raises ValueError if the row can't have one."""
+        try:
+            values = values_of(index.fields, msgspec.json.decode(row, type=dict))
+            encoded = encode_key(index.fields, values)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
+        return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
+
+    async def _require_unused(self, t: AsyncTransaction, index: IndexSchema, entry: bytes, key: bytes) -> None:
+        if index.unique and (owner := await t._value(entry)) not in (None, key):
+            fields = " and ".join(field.name for field in index.fields)
+            raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self._name} can't have the same {fields}")
+
+
+class Indexes(IndexEntries):
+    """The indexes of one collection. `declared`: those that this program uses."""
+
+    def __init__(self, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
+        super().__init__(name)
+        self._type: Final = row_type
+        self._key: Final = row_type.key
+        self.is_key_checked = False  # True if the key has its stored form, which never changes.
+        self._sampled: Final[set[str]] = set()  # Fields without a stored form that were compared with some rows.
+        self._forms_key: Final = f"{name}/@forms".encode()  # Older clients forbid further parts in the schema.
+        self._schema_key: Final = f"{name}/@schema".encode()
+        self.declared: Final = declared
 
     def _progress_key(self, index: IndexSchema) -> bytes:
         """The key with the last row that a build has reached. In the schema, each step would abort all writers."""
@@ -162,7 +203,7 @@ class Indexes:
             writes[self._schema_key] = msgspec.json.encode(schema)
         for index in schema.indexes.values():
             if index.state != "dropping":
-                writes |= await self._changed_entries(t, index, key, row)
+                writes |= await self.changed_entries(t, index, key, row)
         for name, value in writes.items():
             t._set(name, value)
 
@@ -177,40 +218,6 @@ class Indexes:
         if completed != data:
             await self.write_row(t, key.removeprefix(self.row_prefix), completed)
         return completed
-
-    async def _changed_entries(
-        self, t: AsyncTransaction, index: IndexSchema, key: bytes, row: bytes | None
-    ) -> dict[bytes, bytes | None]:
-        old, new = None, None if row is None else self.entry(index, key, row)
-        if (before := await t._value(self.row_prefix + key)) is not None:
-            with suppress(ValueError):  # Such a row stops a build, so it must be possible to replace it.
-                old = self.entry(index, key, before)
-        writes: dict[bytes, bytes | None] = {}
-        if (is_incomplete := lacks_field(row, index.fields)) or lacks_field(before, index.fields):
-            writes[self.marks_of(index) + key] = key if is_incomplete else None
-        if old == new:
-            return writes
-        # In an incomplete unique index, the entry may belong to another row with the same values.
-        if old is not None and (index.state == "ready" or await t._value(old) == key):
-            writes[old] = None
-        if new is not None:
-            await self._require_unused(t, index, new, key)
-            writes[new] = key
-        return writes
-
-    def entry(self, index: IndexSchema, key: bytes, row: bytes) -> bytes:
-        """The key of a row's entry. Its value is the row's key. Raises ValueError if the row can't have one."""
-        try:
-            values = values_of(index.fields, msgspec.json.decode(row, type=dict))
-            encoded = encode_key(index.fields, values)
-        except (ValueError, msgspec.DecodeError) as error:
-            raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
-        return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
-
-    async def _require_unused(self, t: AsyncTransaction, index: IndexSchema, entry: bytes, key: bytes) -> None:
-        if index.unique and (owner := await t._value(entry)) not in (None, key):
-            fields = " and ".join(field.name for field in index.fields)
-            raise AlreadyExists(f"the rows {owner!r} and {key!r} of {self._name} can't have the same {fields}")
 
     # ---- Building and removing ---------------------------------------------------------------------------------------
 

@@ -71,6 +71,7 @@ READS: Final = frozenset(
         "/ostraka.v1.Buckets/Get",
         "/ostraka.v1.Buckets/Scan",
         "/ostraka.v1.Keyspaces/Describe",
+        "/ostraka.v1.History/Find",
         "/ostraka.v1.Nodes/List",
         "/etcdserverpb.Auth/AuthStatus",
         "/etcdserverpb.Auth/UserGet",

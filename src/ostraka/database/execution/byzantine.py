@@ -34,8 +34,8 @@ _OF_CLIENTS: Final[tuple[type[Command], ...]] = (
     *(commands.CommitTransaction, commands.ReserveKeys, commands.RegisterSession, commands.Calls),
     *(commands.LeaseGrant, commands.LeaseRevoke, commands.LeaseRenew, commands.LeaseTimeToLive),
 )
-_HARMLESS: Final[tuple[type[Command], ...]] = (commands.Sweep, commands.LeaseExpire)
-"""Commands that only continue work that was decided before."""
+_HARMLESS: Final[tuple[type[Command], ...]] = (commands.MarkTime, commands.Sweep, commands.LeaseExpire)
+"""Commands that only continue work that was decided before, or whose rows only their submitter reads."""
 
 
 def restrict(context: Context) -> None:

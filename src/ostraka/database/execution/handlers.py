@@ -76,6 +76,7 @@ def choose(context: Context) -> None:
     if context.state.cluster_version < VERSION_12:
         context.handlers |= dict.fromkeys(_SINCE_VERSION_12, _refuse_unknown)
     if context.state.cluster_version < VERSION_13:
+        context.handlers[commands.MarkTime] = _refuse_unknown
         context.handlers[commands.SetForked] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)
@@ -114,6 +115,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.RegisterSession: users.register_session,
         commands.ClusterVersion: partial(_then_choose, cluster.cluster_version),
         commands.MemberVersion: cluster.member_version,
+        commands.MarkTime: revisions.mark_time,
         commands.Sweep: revisions.sweep_on_demand,
         commands.RaiseRevision: revisions.raise_revision,
         commands.LeaseRenew: leases.renew,

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from ostraka.database import commands, compaction, lease, mvcc, txn
+from ostraka.database import commands, compaction, lease, mvcc, time_map, txn
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.cluster.witnesses import ReadWitnesses
 from ostraka.database.commands import VERSION_12, CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
-from ostraka.database.execution import keys
+from ostraka.database.execution import keys, revisions
 from ostraka.database.execution.context import Context
 from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
 from ostraka.database.ranges.listing import read_range
@@ -47,6 +47,8 @@ def answer(context: Context, query: Any) -> Any:
             return written
         case ReadStatus():
             return _status(context)
+        case time_map.ReadTimeMarks():
+            return time_map.marks(table, revisions.time_prefix(context, query.reader))
         case ReadMirror():
             return context.mirror.state
         case ReadCoverage():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ostraka.database import commands, compaction, error_messages, mvcc, results
+from ostraka.database import commands, compaction, error_messages, mvcc, results, time_map
 from ostraka.database.commands import VERSION_12, Compact, Done, Failure, LastCompaction, MirrorStep, Reply, Sweep
 from ostraka.database.execution.context import Context
 from ostraka.database.state import FIRST_REVISION_KEY, RESTORED_KEY, WITHOUT_HISTORY
@@ -70,6 +70,18 @@ def raise_revision(context: Context, command: commands.RaiseRevision) -> Reply:
             context.tracked.put(FIRST_REVISION_KEY, b"%d" % state.revision)
         context.notices.append(command)
     return Done()
+
+
+def mark_time(context: Context, command: commands.MarkTime) -> Reply:
+    if context.submitter in context.consent.members.everyone() or not context.byzantine:
+        mark = time_map.TimeMark(command.revision, context.now, command.time)
+        time_map.add(context.tracked.put, time_prefix(context, context.submitter), mark)
+    return Done()
+
+
+def time_prefix(context: Context, member: int) -> bytes:
+    """The prefix of a time map. With PBFT, each member has its own, since it can't trust another one's clock."""
+    return b"t" + (member.to_bytes(8, "big") if context.byzantine else b"")
 
 
 def mirror_step(context: Context, command: MirrorStep) -> Reply:

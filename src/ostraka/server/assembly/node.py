@@ -60,6 +60,7 @@ from ostraka.server.tasks.member_lifecycle import (
     was_removed,
 )
 from ostraka.server.tasks.required_users import keep_users_enabled
+from ostraka.server.tasks.time_marks import TimeMarks
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
@@ -271,6 +272,7 @@ class ServerNode:
         config, member, platform = self.config, self.member, self._platform
         self.host.start(self._directory)
         self.monitor.start(config.name)
+        TimeMarks(member, platform.wall_clock).start()
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
         DeletionSweeper(self.host, self.group).start()
         AutoCompaction(member, config.retention, config.inherits_retention).start()

@@ -47,6 +47,7 @@ NEEDS: Final[dict[str, Need]] = {
         (
             "/etcdserverpb.Cluster/MemberList",
             "/etcdserverpb.Maintenance/Status",
+            "/ostraka.v1.History/Find",
             "/ostraka.v1.Mirror/Status",
             "/ostraka.v1.Sessions/Register",
             *[f"/ostraka.v1.Transactions/{name}" for name in ("Commit", "Reserve", "Run")],
@@ -75,6 +76,7 @@ METHODS_FOR_USERS: Final = frozenset(
     (
         *(f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")),
         *(path for path in NEEDS if path.startswith(("/etcdserverpb.Lease/", "/v3lockpb.", "/v3electionpb."))),
+        "/ostraka.v1.History/Find",
         "/ostraka.v1.Sessions/Register",
         "/etcdserverpb.Watch/Watch",
         "/ostraka.v1.Transactions/Commit",

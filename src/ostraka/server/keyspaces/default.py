@@ -10,29 +10,39 @@ from msgspec.structs import replace
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
+from ostraka.database import time_map
 from ostraka.database.commands import (
+    VERSION_13,
     Command,
     CommitDone,
+    Compact,
     Failure,
+    ForServer,
     HasTransactions,
     LeaseList,
     ListLeases,
     Range,
     RangeDone,
     ReadCurrent,
+    ReadStatus,
     RegisterSession,
     ReserveKeys,
+    TimeFound,
+    encode,
 )
 from ostraka.database.commits import needs_space
 from ostraka.database.error_messages import NO_TRANSACTIONS_YET
+from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import Duration
 from ostraka.model.machine import TableView
+from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.reservations import Reservations
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.node.keyspaces.routes import Done
+from ostraka.server.keyspaces.interface import LocalHistory, ServedKeyspace
 from ostraka.server.kv.default import DefaultKV, propose_write, request_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.transactions import check_commit
@@ -140,6 +150,28 @@ class DefaultKeyspace(ServedKeyspace):
         found: LeaseList = self.member.read(ListLeases())
         refusal = self.member.access.leases_refusal(rpc.call, found.ids) if self.member.access.enabled else None
         return found if refusal is None else Failure(*refusal)
+
+    def history(self) -> LocalHistory | None:
+        member, group = self.member, self.member.group
+        status, mirror = member.query(ReadStatus()), member.query(ReadMirror())
+        if status is None or mirror is None or member.id not in group.meta.members.everyone():
+            return None
+        if mirror.phase in CLOSED:  # A mirror compacts only when its source does.
+            return None
+        leads = group.role == "leader" or self._needs_consent()
+        return LocalHistory(status.revision, max(status.compact_revision, 0), group if leads else None)
+
+    def _needs_consent(self) -> bool:
+        status = self.member.query(ReadStatus()) if self.member.group.byzantine else None
+        return status is not None and status.cluster_version >= VERSION_13
+
+    def auto_compact(self, revision: int, done: Done) -> None:
+        wrap = ForServer if self._needs_consent() else self.member.access.for_server
+        self.member.group.propose(Request(encode(wrap(Compact(revision)))), done)
+
+    def find_time(self, rpc: Rpc, time: int) -> Steps[TimeFound]:
+        yield ReadIndex()
+        return time_map.find(self.member.read(time_map.ReadTimeMarks(self.member.id)), time)
 
     def replicas(self) -> list[Group]:
         return [self.member.group]

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.api.packing import Packer
 from ostraka.api.services import KEYSPACE, METHODS
-from ostraka.database.commands import Command, Failure, LeaseId, LeaseList, Range, RangeDone, ReserveKeys
+from ostraka.database.commands import Command, Failure, LeaseId, LeaseList, Range, RangeDone, ReserveKeys, TimeFound
 from ostraka.model.machine import TableView
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
@@ -36,6 +36,14 @@ _STREAMS: Final = [path for path, method in METHODS.items() if method.server_str
 
 def requires_leader(head: RequestHead) -> bool:
     return head.metadata.get("hasleader") == "true"
+
+
+class LocalHistory(NamedTuple):
+    """The history of a keyspace, as a node's replicas have it."""
+
+    revision: int
+    compacted: int
+    led: Group | None  # The group with the time map, if this node maintains the history.
 
 
 class ServedKeyspace(ABC):
@@ -103,6 +111,19 @@ class ServedKeyspace(ABC):
     def check_renewal(self, rpc: Rpc, lease: LeaseId, done: Done) -> None:
         """Check the permissions for a lease's keys that `AccessControl` can't see. `done` gets a `Failure` or None."""
         done(None, None)
+
+    # History.
+
+    @abstractmethod
+    def history(self) -> LocalHistory | None:
+        """None if this node has no replica, or must leave the history alone."""
+
+    @abstractmethod
+    def auto_compact(self, revision: int, done: Done) -> None:
+        """Compact on behalf of the server, without a user."""
+
+    @abstractmethod
+    def find_time(self, rpc: Rpc, time: int) -> Steps[TimeFound]: ...
 
     # Hashes and backups.
 

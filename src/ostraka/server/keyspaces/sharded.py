@@ -19,6 +19,7 @@ from ostraka.database.commands import (
     RangeDone,
     RegisterSession,
     ReserveKeys,
+    TimeFound,
     Txn,
 )
 from ostraka.database.error_messages import COMPACTED, CORRUPT, FUTURE_REVISION
@@ -31,7 +32,7 @@ from ostraka.model.machine import TableView
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.routes import Done
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.keyspaces.interface import LocalHistory, ServedKeyspace
 from ostraka.server.kv.sharded import ShardedKV, reply_of
 from ostraka.server.kv.sharded_commands import caller_of, using_leases, work_of
 from ostraka.server.kv.sharded_pages import hash_keys
@@ -49,8 +50,9 @@ from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
 from ostraka.server.services.watch.sharded import ShardedWatch
 from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.sharding import steps
-from ostraka.sharding.commands import ListHeldRanges, Snapshot
+from ostraka.sharding.commands import FindTime, ListHeldRanges, Snapshot
 from ostraka.sharding.permissions import permitted
+from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
 from ostraka.translation.elections import OBSERVE
@@ -147,6 +149,21 @@ class ShardedKeyspace(ServedKeyspace):
 
     def check_renewal(self, rpc: Rpc, lease: LeaseId, done: Done) -> None:
         self._opened.run(using_leases(rpc, caller_of(rpc), (lease,), None), done, rpc.call.abort)
+
+    def history(self) -> LocalHistory | None:
+        opened = self._opened
+        if not opened.groups or opened.checks.tears:
+            return None
+        held = [group.query(ListHeldRanges()) for group in opened.groups.values()]
+        revision = max(opened.revision, *[each.newest for each in held])  # The ledger may be on other nodes.
+        led = opened.groups[self._ledger] if opened.is_leader else None
+        return LocalHistory(revision, min([each.compacted for each in held]), led)
+
+    def auto_compact(self, revision: int, done: Done) -> None:
+        self._opened.run(self._opened.coordinator.compact(revision), done)
+
+    def find_time(self, rpc: Rpc, time: int) -> Steps[TimeFound]:
+        return self._permitted(rpc, Txn(), partial(propose, self._ledger, FindTime(time)))
 
     def replicas(self) -> list[Group]:
         return list(self._opened.groups.values())

@@ -45,6 +45,7 @@ MAX_NAME_LENGTH: Final = 80  # Maximum number of characters of an unknown name i
 _SHARDED: Final = (
     *(f"/etcdserverpb.{start}" for start in ("KV/", "Watch/", "Lease/", "Maintenance/Snapshot", "Maintenance/Hash")),
     *("/v3lockpb.Lock/", "/v3electionpb.Election/", "/ostraka.v1.Transactions/", "/ostraka.v1.Sessions/"),
+    "/ostraka.v1.History/",
 )
 SHARDED_METHODS: Final = frozenset(path for path in METHODS if path.startswith(_SHARDED))
 """The methods that sharded keyspaces have."""

@@ -25,6 +25,7 @@ from ostraka.server.services.cluster.nodes import NodesService
 from ostraka.server.services.cluster.service import Cluster
 from ostraka.server.services.cluster.snapshot import Snapshots
 from ostraka.server.services.health import Health
+from ostraka.server.services.history import History
 from ostraka.server.services.keyspaces import Keyspaces
 from ostraka.server.services.leases.service import Lease
 from ostraka.server.services.locks.election import Election
@@ -53,7 +54,7 @@ def router_of(
     default = DefaultKeyspace(member, reservations, progress_interval, limits)
     member.served = ServedKeyspaces(default, partial(ShardedKeyspace, member))
     methods.stream(PATH, lambda rpc: rpc.keyspace.watch.open(rpc.call))
-    keys = (KV(member), Transactions(member))
+    keys = (KV(member), Transactions(member), History())
     data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member))
     waiting = (Signed(member, default.watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(), Snapshots(member), Auth(member))

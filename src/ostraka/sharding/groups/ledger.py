@@ -12,6 +12,7 @@ Rows, by their first byte:
     r timestamp, request  a request whose attempts with this start are aborted
     g group               `DataGroup`
     o key                 the `OwnedRange` that begins with this key
+    w                     the `time_map`
     a e l s               leases and sessions: see `registry`
 """
 
@@ -23,7 +24,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.database.commands import Code, Failure, LeaseRenewed, Reply, ReserveKeys
+from ostraka.database import time_map
+from ostraka.database.commands import Code, Failure, LeaseRenewed, MarkTime, Reply, ReserveKeys
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index
 from ostraka.model.machine import Table
@@ -48,6 +50,7 @@ from ostraka.sharding.commands import (
     EntryTime,
     ExecutedBefore,
     ExpireLeases,
+    FindTime,
     Floored,
     Forgotten,
     IsNewest,
@@ -104,7 +107,16 @@ RECENT_OWNER: Final = Failure(
 )
 
 
-_LEDGER_QUERIES: Final = ReadClock, ReadLeases, ReadDueLeases, IsNewest, ReadOutcomes, ReadRequest, ReadLastCommit
+_LEDGER_QUERIES: Final = (
+    time_map.ReadTimeMarks,
+    ReadClock,
+    ReadLeases,
+    ReadDueLeases,
+    IsNewest,
+    ReadOutcomes,
+    ReadRequest,
+    ReadLastCommit,
+)
 
 _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(LedgerState).decode
 _decode_group: Final[Callable[[bytes], DataGroup]] = msgspec.msgpack.Decoder(DataGroup).decode
@@ -136,6 +148,8 @@ class Ledger(GroupMachine):
             Sweep: self._sweep,
             Floored: self._floored,
             RaiseClock: self._raise_clock,
+            MarkTime: self._mark_time,
+            FindTime: self._find_time,
             AddGroup: self._add_group,
             Split: self._split,
             Merge: self._merge,
@@ -204,12 +218,21 @@ class Ledger(GroupMachine):
             case ReadLastCommit():
                 group = self._groups.get(query.group) or DataGroup()
                 return group.last_commit, group.changed
+            case time_map.ReadTimeMarks():
+                return time_map.marks(self._table, b"w")
             case ReadLeases():
                 return self._registry.states(query.ids)
             case ReadDueLeases():
                 return self._registry.due(query)
             case _:
                 raise TypeError(f"not a query of a ledger: {query!r}")
+
+    def _mark_time(self, command: MarkTime) -> Reply:
+        time_map.add(self._table.put, b"w", time_map.TimeMark(command.revision, self._now, command.time))
+        return Done()
+
+    def _find_time(self, command: FindTime) -> Reply:
+        return time_map.find(time_map.marks(self._table, b"w"), command.time)
 
     # ---- Transactions ------------------------------------------------------------------------------------------------
 

@@ -13,8 +13,11 @@ from ostraka.cli.request import (
     Table,
     command_parser,
     integer,
+    is_confirmed,
+    print_error,
     send_request,
 )
+from ostraka.errors import Refused
 from ostraka.model.buckets import ValueType
 
 
@@ -57,7 +60,10 @@ def delete(arguments: Sequence[str]) -> int:
     """Run `ostraka bucket delete NAME`. Returns the exit code."""
     parser = command_parser("bucket delete", "Delete a bucket with all its data. This can't be undone.")
     parser.add_argument("name")
+    parser.add_argument("--yes", action="store_true", help="in a terminal, delete without asking")
     options = parser.parse_args(arguments)
+    if not (options.yes or is_confirmed(f"Delete the bucket {options.name} with all its data, for ever?")):
+        return print_error(Refused("nothing was deleted"))
     lines = [f"bucket {options.name} is deleted"]
     request = etcd.BucketDeleteRequest(name=options.name)
     return send_request(options, "/ostraka.v1.Buckets/Delete", request, lambda reply: lines, _NO_TABLE)

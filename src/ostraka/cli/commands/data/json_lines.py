@@ -8,7 +8,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO, Final
 
@@ -18,12 +18,14 @@ from ostraka.api import etcd
 from ostraka.cli.bulk_puts import put_all
 from ostraka.cli.connection import client_arguments, open_client
 from ostraka.cli.paths import path_text
-from ostraka.cli.request import DONE, add_keyspace_option, command_parser, integer, print_error
+from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error
+from ostraka.cli.times import add_past_options, chosen_revision
+from ostraka.cli.undo.command import FAILURES, PAGE, write_and_report
+from ostraka.cli.undo.plan import Kind, Plan, PlannedWrite, kind_of
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.text import read_lines
 
-PAGE: Final = 150  # Keys in one request. With the largest values, the reply is still below the limit of a range.
 MAX_LINE_CHARACTERS: Final = 64 << 20
 
 
@@ -41,10 +43,11 @@ def export_keys(arguments: Sequence[str]) -> int:
     """Run `ostraka export [PREFIX]`. Returns the exit code."""
     parser = command_parser("export", "Print the keys that begin with PREFIX as JSON Lines, all at the same revision.")
     parser.add_argument("prefix", nargs="?", default="")
-    parser.add_argument("--rev", type=integer(0), default=0, metavar="REVISION", help="default: 0, the latest")
+    add_past_options(parser)
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     try:
+        options.rev = chosen_revision(options)
         asyncio.run(_print_lines(options))
     except BrokenPipeError:
         raise
@@ -76,15 +79,35 @@ def import_keys(arguments: Sequence[str]) -> int:
             # The lines are read twice. A pipe can't do that, and a file could change in between.
             copy = stack.enter_context(TemporaryFile())
             shutil.copyfileobj(sys.stdin.buffer if options.file == "-" else stack.enter_context(open(name, "rb")), copy)
-            leased = sum(pair is None for pair in _pairs(copy, name))
-            for written in put_all(stack.enter_context(open_client(options)), filter(None, _pairs(copy, name))):
+            collections = stack.enter_context(closing(Plan()))
+            leased, planned = _plan_collections(_pairs(copy, name), collections)
+            plain = (pair for pair in _pairs(copy, name) if pair is not None and kind_of(pair.key) is Kind.PLAIN)
+            for written in put_all(stack.enter_context(open_client(options)), plain):
                 count += written
-    except (OstrakaError, OSError) as error:
+            try:
+                refused = asyncio.run(write_and_report(collections, options))
+            except FAILURES as error:
+                return print_error(OutcomeUnknown(f"{error}; the import is incomplete: import the file again"))
+            count += planned - refused
+    except FAILURES as error:
         if count:
             return print_error(OutcomeUnknown(f"{error}; but {count} keys were imported before: import the file again"))
         return print_error(error if isinstance(error, OstrakaError) else Refused(f"{error}; nothing was written"))
     print(f"{count} keys are imported" + (f"; {leased} keys with a lease are skipped" if leased else ""))
-    return DONE
+    return NOT_DONE if refused else DONE
+
+
+def _plan_collections(pairs: Iterator[Any], plan: Plan) -> tuple[int, int]:
+    """Plan the keys of collections, whose indexes plain puts would damage. Counts the leased and the planned keys."""
+    leased = planned = 0
+    plan.begin()
+    for pair in pairs:
+        if pair is None:
+            leased += 1
+        elif kind_of(pair.key) is not Kind.PLAIN:
+            plan.add(PlannedWrite(pair.key, pair.value, None))
+            planned += 1
+    return leased, planned
 
 
 def _fields(data: bytes) -> tuple[str | None, bytes | None]:

@@ -17,11 +17,15 @@ from ostraka.cli.request import (
     add_range_arguments,
     command_parser,
     integer,
+    is_confirmed,
     key_value_lines,
     lease_id,
+    print_error,
     selected_range,
     send_request,
 )
+from ostraka.cli.times import add_past_options, chosen_revision
+from ostraka.errors import OstrakaError, Refused
 
 MAX_INPUT_BYTES: Final = 256 << 20  # Maximum size of a value on standard input. Members accept much less by default.
 
@@ -57,9 +61,7 @@ def get(arguments: Sequence[str]) -> int:
     add_range_arguments(parser)
     add_keyspace_option(parser)
     parser.add_argument("--limit", type=integer(0), default=0, help="maximum number of keys; default: 0, no limit")
-    parser.add_argument(
-        "--rev", type=integer(0), default=0, metavar="REVISION", help="read at this revision; default: 0, the latest"
-    )
+    add_past_options(parser)
     parser.add_argument(
         "--serializable", action="store_true", help="read from one member only: faster, but the data may be outdated"
     )
@@ -69,8 +71,12 @@ def get(arguments: Sequence[str]) -> int:
     if options.print_value_only and options.output:
         parser.error("--print-value-only is for plain lines: omit -o")
     key, end = selected_range(options)
+    try:
+        revision = chosen_revision(options)
+    except OstrakaError as error:
+        return print_error(error)
     request = etcd.RangeRequest(
-        key=key, range_end=end, limit=options.limit, revision=options.rev, serializable=options.serializable
+        key=key, range_end=end, limit=options.limit, revision=revision, serializable=options.serializable
     )
 
     def lines(reply: Any) -> Sequence[Cell]:
@@ -88,8 +94,11 @@ def delete(arguments: Sequence[str]) -> int:
     add_range_arguments(parser)
     add_keyspace_option(parser)
     parser.add_argument("--prev-kv", action="store_true", help="also print the deleted keys and values")
+    parser.add_argument("--yes", action="store_true", help="in a terminal, delete all keys without asking")
     options = parser.parse_args(arguments)
     key, end = selected_range(options)
+    if key == end == b"\0" and not (options.yes or is_confirmed("Delete ALL keys of the keyspace?")):
+        return print_error(Refused("nothing was deleted"))
     request = etcd.DeleteRangeRequest(key=key, range_end=end, prev_kv=options.prev_kv)
     return send_request(
         options,

@@ -1,0 +1,1 @@
+"""`ostraka undo`: returns keys to an earlier state, in the running cluster. (docs/decisions/0055)"""

@@ -1,0 +1,104 @@
+"""A plan: the changes of an undo or import that are still to be written, in an SQLite file.
+
+It has the values themselves, so it stays valid when the history is compacted.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from enum import IntEnum
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+BATCH_KEYS: Final = 100
+BATCH_BYTES: Final = 256 << 10  # Maximum size of a batch, unless it has only one key.
+
+
+class Kind(IntEnum):
+    """The meaning of a key's name in a collection. Keys are written in this order."""
+
+    SCHEMA = 0
+    PLAIN = 1
+    ROW = 2
+    ENTRY = 3
+    PROGRESS = 4
+
+
+_PREFIXES: Final = {b"row/": Kind.ROW, b"index/": Kind.ENTRY, b"incomplete/": Kind.ENTRY, b"progress/": Kind.PROGRESS}
+
+
+def kind_of(key: bytes) -> Kind:
+    name, _, rest = key.partition(b"/@")
+    if not rest or b"@" in name or name.decode(errors="ignore").encode() != name:
+        return Kind.PLAIN
+    if rest in (b"schema", b"forms"):
+        return Kind.SCHEMA
+    return _PREFIXES.get(rest[: rest.find(b"/") + 1], Kind.PLAIN)
+
+
+def digest(value: bytes | None) -> bytes:
+    return b"" if value is None else blake2b(value, digest_size=16).digest()
+
+
+class PlannedWrite(NamedTuple):
+    """The change of one key."""
+
+    key: bytes
+    value: bytes | None  # None deletes the key.
+    before: bytes | None  # The `digest` of the value that may be replaced; None: any.
+
+    def may_replace(self, value: bytes | None) -> bool:
+        return self.before in (None, digest(value))
+
+
+class Plan:
+    """The changes by their keys. All methods raise sqlite3.Error."""
+
+    def __init__(self, path: str = "") -> None:
+        """`path`: "" for a file that ends with the process."""
+        self._file: Final = sqlite3.connect(path)
+
+    def close(self) -> None:
+        self._file.close()
+
+    def begin(self) -> None:
+        self._file.execute("CREATE TABLE writes (kind, key, before, value, PRIMARY KEY (kind, key))")
+        self._file.execute("CREATE TABLE target (name)")
+
+    def add(self, write: PlannedWrite) -> None:
+        row = kind_of(write.key), write.key, write.before, write.value
+        self._file.execute("REPLACE INTO writes VALUES (?, ?, ?, ?)", row)
+
+    def remove(self, key: bytes) -> None:
+        self._file.execute("DELETE FROM writes WHERE kind = ? AND key = ?", (kind_of(key), key))
+
+    def approve(self, target: str) -> None:
+        """Make the whole plan durable. `target` names its cluster and keyspace."""
+        self._file.execute("INSERT INTO target VALUES (?)", (target,))
+        self.save()
+
+    def is_approved_for(self, target: str) -> bool:
+        return self._file.execute("SELECT name FROM target").fetchall() == [(target,)]
+
+    def save(self) -> None:
+        self._file.commit()
+
+    def get(self, key: bytes) -> PlannedWrite | None:
+        return next(self._select("WHERE kind = ? AND key = ?", kind_of(key), key), None)
+
+    def __iter__(self) -> Iterator[PlannedWrite]:
+        return self._select("ORDER BY kind, key")
+
+    def next_batch(self) -> list[PlannedWrite]:
+        batch: list[PlannedWrite] = []
+        size = 0
+        for write in self:
+            size += len(write.key) + len(write.value or b"")
+            if batch and (size > BATCH_BYTES or len(batch) == BATCH_KEYS):
+                break
+            batch.append(write)
+        return batch
+
+    def _select(self, clause: str, *values: object) -> Iterator[PlannedWrite]:
+        return map(PlannedWrite._make, self._file.execute(f"SELECT key, value, before FROM writes {clause}", values))

@@ -1,0 +1,154 @@
+"""Writes a plan in transactions, each of which leaves the indexes of collections right.
+
+A copy of old index entries would be wrong as soon as one row or index is newer. Rows are therefore written as a program
+writes them, by the present schema. A planned entry is only a hint that this entry may need a repair.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.cli.undo.plan import Kind, Plan, PlannedWrite, kind_of
+from ostraka.client import AsyncClient, AsyncTransaction
+from ostraka.client.collections.indexes import IndexEntries, Schema
+from ostraka.client.collections.keys import lacks_field
+from ostraka.errors import AlreadyExists, Refused, TooLarge
+
+MAX_EXCHANGING_ROWS: Final = 1000  # Rows that take each other's unique values. They need one transaction.
+
+Skipped = tuple[bytes, str]
+"""A key that was not written, and the reason."""
+
+
+async def write_plan(client: AsyncClient, plan: Plan) -> AsyncIterator[Skipped]:
+    """Write all changes, and remove them from the plan. A batch may be repeated. Raises OstrakaError, sqlite3.Error."""
+    while batch := plan.next_batch():
+        for skipped in await _commit(client, plan, batch):
+            yield skipped
+        for write in batch:
+            plan.remove(write.key)
+        plan.save()
+
+
+async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
+    try:
+        return await client.transactional(_write_batch)(plan, batch)
+    except TooLarge as error:
+        if half := len(batch) // 2:
+            return await _commit(client, plan, batch[:half]) + await _commit(client, plan, batch[half:])
+        key, value, _ = batch[0]
+        if value is not None and kind_of(key) is Kind.PLAIN:
+            with suppress(TooLarge):  # A put is the shortest request, so it fits if the value was ever written here.
+                await client.put(key, value)
+                return []
+        return [(key, f"it needs a higher --max-request-bytes: {error}")]
+
+
+async def _write_batch(t: AsyncTransaction, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
+    await asyncio.gather(*[t._value(each.key) for each in batch])  # Reads them all at once, for the loop below.
+    skipped = []
+    for write in batch:
+        if await t._value(write.key) != write.value:
+            earlier = dict(t._writes)
+            try:
+                await _write(t, plan, write)
+            except (AlreadyExists, ValueError) as error:
+                t._writes.clear()
+                t._writes.update(earlier)
+                skipped.append((write.key, str(error)))
+    return skipped
+
+
+async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
+    """Raises AlreadyExists or ValueError if the key must stay as it is."""
+    kind, name, present = kind_of(write.key), write.key.partition(b"/@")[0], await t._value(write.key)
+    schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + b"/@schema"))
+    if (schema is None or kind is Kind.ROW) and not write.may_replace(present):
+        raise ValueError("a client has changed it since the undo began")
+    if schema is None or (kind is Kind.SCHEMA and present is None):
+        t._set(write.key, write.value)
+    elif kind is Kind.ROW:
+        await _Collection(t, name, schema).write_row(write, plan)
+    elif kind is Kind.ENTRY:
+        await _Collection(t, name, schema).repair_entry(write.key, (present, write.value))
+    elif write.key.endswith(b"/@schema") and (_schema_in(name, write.value) or schema).key != schema.key:
+        raise Refused(f"the collection {name.decode()} now has other fields as its key, so the old rows don't fit")
+
+
+def _schema_in(name: bytes, value: bytes | None) -> Schema | None:
+    """None: these keys only look like those of a collection."""
+    try:
+        return msgspec.json.decode(value or b"", type=Schema)
+    except ValueError as error:
+        if b'"indexes"' in (value or b""):
+            raise Refused(f"{name.decode()}/@schema is damaged, or needs a newer Ostraka: {error}") from None
+        return None
+
+
+class _Collection:
+    """A collection in one transaction. Plain puts and deletions may have damaged its indexes."""
+
+    def __init__(self, t: AsyncTransaction, name: bytes, schema: Schema) -> None:
+        self._t: Final = t
+        self._entries: Final = IndexEntries(name.decode())
+        self._rows: Final = self._entries.row_prefix
+        # As while an index is built, an entry is deleted only if it belongs to the row.
+        self._indexes: Final = [
+            replace(each, state="building") for each in schema.indexes.values() if each.state != "dropping"
+        ]
+
+    async def write_row(self, first: PlannedWrite, plan: Plan) -> None:
+        """Write a row, together with the planned changes of the rows that now have its unique values."""
+        writes = [first]
+        for write in writes:
+            async for owner in self._owners(write):
+                other = plan.get(owner)
+                if other is not None and other not in writes and other.may_replace(await self._t._value(owner)):
+                    writes.append(other)
+            if len(writes) > MAX_EXCHANGING_ROWS:
+                raise Refused(
+                    f"{first.key!r} and over {MAX_EXCHANGING_ROWS} further rows exchange their unique values: "
+                    "call drop_index() first, and build the index again afterwards"
+                )
+        for write in writes[1:]:
+            await self._set(write.key, None)
+        for write in writes:
+            await self._set(write.key, write.value)
+
+    async def _owners(self, write: PlannedWrite) -> AsyncIterator[bytes]:
+        for index in self._indexes:
+            if index.unique and write.value is not None:
+                entry = self._entries.entry(index, write.key.removeprefix(self._rows), write.value)
+                if owner := await self.repair_entry(entry, [await self._t._value(entry)]):
+                    yield self._rows + owner
+
+    async def _set(self, key: bytes, row: bytes | None) -> None:
+        for index in self._indexes:
+            changed = await self._entries.changed_entries(self._t, index, key.removeprefix(self._rows), row)
+            for entry, value in changed.items():
+                self._t._set(entry, value)
+        self._t._set(key, row)
+
+    async def repair_entry(self, entry: bytes, keys: Sequence[bytes | None]) -> bytes | None:
+        """Point an entry to the first of these rows that needs it, or delete it. Returns its value."""
+        owner = None
+        for key in filter(None, reversed(keys)):
+            row = await self._t._value(self._rows + key)
+            if row is not None and entry in self._entries_of(key, row):
+                owner = key
+        if owner != await self._t._value(entry):
+            self._t._set(entry, owner)
+        return owner
+
+    def _entries_of(self, key: bytes, row: bytes) -> Iterator[bytes]:
+        for index in self._indexes:
+            with suppress(ValueError):
+                yield self._entries.entry(index, key, row)
+            if lacks_field(row, index.fields):
+                yield self._entries.marks_of(index) + key

@@ -1,0 +1,24 @@
+"""Ostraka's History service: the revision that a keyspace had at a time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ostraka.api import etcd
+from ostraka.database.commands import VERSION_13, ReadStatus, TimeFound
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import Result, Steps
+
+
+class History:
+    """The History service of one node."""
+
+    def register(self, methods: Methods) -> None:
+        methods.unary("/ostraka.v1.History/Find", self.find)
+
+    def find(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        found = TimeFound(0, 0)
+        if rpc.member.read(ReadStatus()).cluster_version >= VERSION_13:
+            found = yield from rpc.keyspace.find_time(rpc, ask.time)
+        return bytes(etcd.HistoryFindResponse(revision=found.revision, time=found.time).SerializeToString())

@@ -1,0 +1,186 @@
+"""`ostraka undo`, times in `get` and `export`, and imports of collections, in both kinds of keyspace."""
+
+import argparse
+import io
+import re
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from random import Random
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.cli import times
+from ostraka.cli.__main__ import main
+from ostraka.cli.undo import plan, writing
+from ostraka.client import Client, unique
+from ostraka.errors import AlreadyExists, Unavailable
+from tests.process.recorder import until
+from tests.timeouts import WHILE_STARTING
+
+
+@dataclass
+class User:
+    id: int
+    mail: str
+    town: str = "Oslo"
+
+
+@pytest.fixture(scope="module", params=["", "sharded"])
+def keyspace(request, node):
+    if request.param:
+        options = ("--endpoints", node, "--timeout", str(WHILE_STARTING))
+        assert main(["keyspace", "create", request.param, "--sharded", "--split", "users/@r", *options]) == 0
+    return request.param
+
+
+@pytest.fixture
+def client(node, keyspace):
+    with Client(node, keyspace=keyspace, timeout=WHILE_STARTING) as client:
+        client.delete(prefix="")
+        yield client
+
+
+@pytest.fixture
+def ostraka(run, keyspace, tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(plan, "BATCH_KEYS", 3)
+    return lambda *words: run(*map(str, words), "--keyspace", keyspace)
+
+
+def state(client, prefix=""):
+    return {each.key.decode(): each.value.decode() for each in client.scan(prefix=prefix)}
+
+
+def revision(client):
+    return client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"a")).header.revision
+
+
+def users_of(client, *indexes):
+    return client.collection("users", User, key="id", indexes=[unique("mail"), *indexes])
+
+
+def test_the_changes_are_shown_first_and_written_as_new_revisions(client, ostraka, tmp_path):
+    for key in ("a/deleted", "a/changed", "a/same", "b"):
+        client.put(key, "old")
+    client.put("a/old lock", "old", ttl=600)
+    good = revision(client)
+    for key in ("a/deleted", "a/old lock"):
+        client.delete(key)
+    for key in ("a/changed", "a/new\x1b", "b"):
+        client.put(key, "new")
+    client.put("a/lock", "new", ttl=600)
+    before, bad = state(client), revision(client)
+
+    code, shown = ostraka("undo", "a/", "--rev", good)
+    assert code == 1 and "--yes" in shown and state(client) == before
+    assert shown.startswith("change  a/changed\nrestore a/deleted\ndelete  a/new\\x1b\nkeys: 1 to restore, 1 to")
+    assert ostraka("undo", "a/", "--rev", good, "--only-deleted", "--yes")[0] == 0
+    assert state(client) == before | {"a/deleted": "old"}
+    assert ostraka("undo", "a/", "--rev", good, "--yes")[0] == 0
+    assert state(client) == {"a/changed": "old", "a/deleted": "old", "a/same": "old", "a/lock": "new", "b": "new"}
+    assert ostraka("undo", "--all", "--rev", bad, "--yes")[0] == 0 and state(client) == before
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_time_chooses_the_state_and_is_reported(client, ostraka):
+    client.put("timed", "good")
+    until(lambda: "good" in ostraka("get", "timed", "--at", "0s")[1], "a mark")
+    then = datetime.now(UTC).isoformat()
+    client.put("timed", "bad")
+    until(lambda: "bad" in ostraka("get", "timed", "--at", "0s")[1], "the next mark")
+    assert re.search(r'"good"}\n.*\+00:00 \(UTC\): using revision \d+', ostraka("export", "--at", then)[1])
+    assert ostraka("undo", "timed", "--to", then, "--yes")[0] == 0 and state(client) == {"timed": "good"}
+    code, shown = ostraka("undo", "--all", "--to", "2d", "--yes")
+    assert code == 1 and "the earliest known time is" in shown and state(client)
+
+
+def test_an_interrupted_undo_continues_without_the_history_and_keeps_later_writes(client, ostraka, monkeypatch):
+    for number in range(9):
+        client.put(f"k{number}", "old")
+    good, wanted, commit = revision(client), state(client), writing._commit
+    client.delete(prefix="k")
+
+    async def lose_the_reply(*arguments):
+        await commit(*arguments)
+        raise Unavailable("gone")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(writing, "_commit", lose_the_reply)
+        code, shown = ostraka("undo", "k", "--rev", good, "--yes")
+    assert code == 3 and len(state(client)) == 3
+    client.put("k1", "later")
+    client.put("k7", "later")
+    client.compact(revision(client))
+    assert "or --backup; nothing was written" in ostraka("undo", "k", "--rev", good, "--yes")[1]
+    code, shown = ostraka("undo", "--continue", re.search(r"--continue (\S+)", shown)[1])
+    assert code == 1 and "skipped b'k7'" in shown and state(client) == wanted | {"k1": "later", "k7": "later"}
+
+
+def test_a_deleted_collection_returns_from_a_backup(client, ostraka, node, tmp_path):
+    for number in range(5):
+        users_of(client).put(User(number, f"{number}@x"))
+    wanted = state(client)
+    assert main(["backup", "save", str(tmp_path / "saved"), "--endpoints", node]) == 0
+    client.delete(prefix="users/")
+    assert ostraka("undo", "--collection", "users", "--backup", tmp_path / "saved", "--yes")[0] == 0
+    assert state(client) == wanted
+
+
+@pytest.mark.parametrize("damaged", ["nothing", "users/@row/", "users/@index/mail"])
+def test_indexes_are_right_after_exchanged_values_a_new_index_and_plain_deletions(client, ostraka, damaged):
+    dice, users = Random(damaged), users_of(client)
+
+    def fill():
+        for each in list(users.scan()):
+            users.delete(each.id)
+        for number, mail in zip(dice.sample(range(9), 7), dice.sample("abcdefgh", 7), strict=True):
+            users.put(User(number, mail, dice.choice("xy")))
+
+    fill()
+    good, wanted = revision(client), list(users.scan())
+    users = users_of(client, "town")
+    fill()
+    client.delete(prefix=damaged)
+    assert ostraka("undo", "--collection", "users", "--rev", good, "--yes")[0] == 0
+    assert list(users.scan()) == wanted and len(state(client, "users/@index/")) == 2 * len(wanted)
+    assert all(users.find(mail=each.mail) == [each] and each in users.find(town=each.town) for each in wanted)
+
+
+def test_an_import_of_old_rows_keeps_unique_values_unique(client, ostraka, tmp_path):
+    users = users_of(client)
+    for user in (User(1, "a"), User(2, "b")):
+        users.put(user)
+    (tmp_path / "old").write_text(ostraka("export")[1])
+    for user in (User(1, "c"), User(2, "d"), User(3, "a")):
+        users.put(user)
+    code, shown = ostraka("import", tmp_path / "old")
+    assert code == 1 and "can't have the same mail" in shown
+    assert [[each.id for each in users.find(mail=mail)] for mail in "abcd"] == [[3], [2], [1], []]
+    with pytest.raises(AlreadyExists):
+        users.put(User(4, "b"))
+
+
+@pytest.mark.parametrize("answer", ["", "yes\n"])
+def test_a_terminal_is_asked_before_all_keys_are_deleted(run, monkeypatch, answer):
+    run("put", "key", "value")
+    monkeypatch.setattr(sys, "stdin", io.StringIO(answer))
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    assert "[y/N]" in run("del", "--prefix", "")[1] and bool(run("get", "key")[1]) is not bool(answer)
+    assert main(["bucket", "delete", "cart", "--endpoints", "unix://never-called"]) == 1
+    assert "nothing was deleted" in run("get", "key")[1]
+
+
+def test_a_time_without_an_offset_is_local_unless_that_is_ambiguous(monkeypatch, request):
+    request.addfinalizer(time.tzset)
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+        time.tzset()
+        assert times.past_time("2020-07-01 14:05") == times.past_time("2020-07-01t12:05 utc")
+        for wrong in ("2020-10-25 02:30", "2020-03-29 02:30", "9999-01-01", "10", "99999999999d", ""):
+            with pytest.raises(argparse.ArgumentTypeError):
+                times.past_time(wrong)

@@ -38,7 +38,7 @@ _decode: Final = msgspec.msgpack.Decoder(TimeMark).decode
 
 def add(put: Callable[[bytes, bytes], None], prefix: bytes, mark: TimeMark) -> None:
     for level, (seconds, slots) in enumerate(RESOLUTIONS):
-        slot = mark.stamp // (seconds * SECOND) % slots
+        slot = mark.time // (seconds * SECOND) % slots
         put(prefix + bytes([level]) + slot.to_bytes(2, "big"), encode(mark))
 
 

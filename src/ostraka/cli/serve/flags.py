@@ -164,7 +164,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "",
         "History to keep; older history is compacted. periodic: a time such as 30m, or a number of hours. revision:\n"
         "      a number of revisions. 0: never compact. auto, the default: compact history older than 24h while the\n"
-        "      data takes more than half of its space.",
+        "      data takes more than half of its space, and newer history before it fills that space.",
     ),
     Flag(
         "auth-token",

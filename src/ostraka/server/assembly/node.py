@@ -51,6 +51,7 @@ from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
@@ -275,9 +276,12 @@ class ServerNode:
         TimeMarks(member, platform.wall_clock).start()
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
         DeletionSweeper(self.host, self.group).start()
-        AutoCompaction(member, config.retention, config.inherits_retention).start()
+        compaction = AutoCompaction(member, config.retention, config.inherits_retention)
+        compaction.start()
         self.corruption_check.start()
-        DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale).start()
+        disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
+        disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)
+        disk.start()
         self._expire_calls()
         if self.lifecycle is None:
             self._registration.start(self._serve_clients)

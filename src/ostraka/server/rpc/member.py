@@ -231,6 +231,9 @@ class Member:
         """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""
         return self.quota or self.state_size() + self.disk_headroom
 
+    def capacity_in_use(self) -> int:
+        return self.size_in_use() if self.quota else self.state_size()
+
     def note_space(self, disk_headroom: int, full_members: tuple[NodeId, ...]) -> None:
         """Take the result of a check of the disk. Puts are refused while any member is full."""
         self.disk_headroom, self.full_members = disk_headroom, full_members

@@ -3,8 +3,8 @@
 Each sharded keyspace has a history of its own, which the leader of its ledger compacts by the same rules.
 
 The modes are those of etcd's `--auto-compaction-mode`. Without that flag, history older than a day is compacted once
-the data fills most of its space. Each member records the time of each revision, so a new leader can continue at once.
-The record is in memory: after a restart, a member keeps the history for a whole retention time first.
+the data fills most of its space; `early_compaction` goes further. Each node notes the age of revisions in memory, and a
+new leader adds what the keyspace's `time_map` has from before its start.
 """
 
 from __future__ import annotations
@@ -13,13 +13,15 @@ from collections import deque
 from functools import partial
 from typing import Final
 
-from ostraka.database.commands import VERSION_13, Command, Compact, DatabaseStatus, ForServer, ReadStatus, Sweep, encode
+from ostraka.database.commands import DatabaseStatus, ReadStatus, Sweep, encode
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
-from ostraka.database.mirror.actions import CLOSED, ReadMirror
+from ostraka.database.time_map import ReadTimeMarks
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.clock import Timer
+from ostraka.node.group import Group
+from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
 
@@ -38,7 +40,15 @@ class Revisions:
 
     def __init__(self, retention: Retention) -> None:
         self._retention: Final = retention
-        self._seen: Final[deque[tuple[Instant, int]]] = deque()
+        self._seen: deque[tuple[Instant, int]] = deque()
+        self._has_recalled = False
+
+    def recall(self, member: Member, group: Group, now: Instant) -> None:
+        """Add the marks in this group once. The last entry's time is in the past, so no age is overestimated."""
+        if not self._has_recalled and not group.read_waiters.is_behind:
+            self._has_recalled = True
+            ages = [(group.meta.stamp - each.stamp, each.revision) for each in group.query(ReadTimeMarks(member.id))]
+            self._seen = deque(sorted([*self._seen, *[(now - age, revision) for age, revision in ages if age >= 0]]))
 
     def compactable(self, revision: int, now: Instant) -> int:
         """The revision up to which history may be compacted. `revision`: the present one."""
@@ -62,8 +72,7 @@ class AutoCompaction:
         self._inherits: Final = inherits
         self._retention = retention
         self._timer: Timer | None = None
-        self._revisions: Final = Revisions(retention)
-        self._of_keyspaces: Final[dict[int, Revisions]] = {}  # By the keyspaces' ledgers.
+        self._revisions: dict[ServedKeyspace, Revisions] = {}
         self._proposal_pending = False
 
     def start(self) -> None:
@@ -72,16 +81,24 @@ class AutoCompaction:
         if self._inherits:
             self._follow_members()
 
+    def is_default(self) -> bool:
+        """True unless this node or a member has an explicit retention."""
+        others = self._retentions_of_members()
+        return bool(others or not self._inherits) and all(each.only_when_full for each in (self._retention, *others))
+
+    def _retentions_of_members(self) -> set[Retention]:
+        reports = [self._member.records.of[each].details for each in self._member.group.meta.members.voters]
+        return {each.retention for each in reports if each is not None}
+
     def _follow_members(self) -> None:
         member = self._member
         if member.host.stopped:
             return
         member.host.clock.call_at(member.host.clock.now() + MIN_AGE_INTERVAL, self._follow_members)
-        reports = [member.records.of[each].details for each in member.group.meta.members.voters]
-        retentions = {each.retention for each in reports if each is not None}
+        retentions = self._retentions_of_members()
         if len(retentions) == 1 and self._retention not in retentions:
             [self._retention] = retentions
-            self._of_keyspaces.clear()
+            self._revisions.clear()
             if self._timer is not None:
                 self._timer.cancel()
             self._check()
@@ -95,40 +112,29 @@ class AutoCompaction:
         now = member.host.clock.now()
         interval = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
         self._timer = member.host.clock.call_at(now + interval, self._check)
-        self._compact_keyspaces(status, now)
-        revision = self._revisions.compactable(status.revision, now)
-        needs_consent = member.group.byzantine and status.cluster_version >= VERSION_13
-        if not (needs_consent or member.group.role == "leader") or self._proposal_pending:
-            return
-        mirror = member.query(ReadMirror())  # A mirror compacts only when its source does.
-        may_compact = mirror is not None and mirror.phase not in CLOSED
-        if may_compact and revision > max(status.compact_revision, 0) and self._needed(status):
-            command = Compact(revision)
-            self._propose(ForServer(command) if needs_consent else member.access.for_server(command), status)
-        elif status.is_sweeping:
-            self._propose(Sweep(), status)
-
-    def _compact_keyspaces(self, status: DatabaseStatus, now: Instant) -> None:
-        keyspaces = self._member.keyspaces.open() if self._member.keyspaces is not None else []
-        for deleted in self._of_keyspaces.keys() - {each.keyspace.ledger for each in keyspaces}:
-            del self._of_keyspaces[deleted]
-        for keyspace in keyspaces:
-            known = self._of_keyspaces.setdefault(keyspace.keyspace.ledger, Revisions(self._retention))
-            revision = known.compactable(keyspace.revision, now)
-            if keyspace.is_leader and revision > keyspace.compaction()[0] and self._needed(status):
-                keyspace.run(keyspace.coordinator.compact(revision), _ignore)
+        known, self._revisions = self._revisions, {}
+        for keyspace in member.served.all():
+            if (history := keyspace.history()) is None:
+                continue
+            revisions = self._revisions[keyspace] = known.get(keyspace) or Revisions(self._retention)
+            if history.led is not None:
+                revisions.recall(member, history.led, now)
+            revision = revisions.compactable(history.revision, now)
+            if history.led is not None and revision > history.compacted and self._needed(status):
+                keyspace.auto_compact(revision, partial(self._sweep, status.revision, now + BUSY_SWEEP_INTERVAL))
+        if member.group.role == "leader":
+            self._sweep(status.revision, now, None, None)
 
     def _needed(self, status: DatabaseStatus) -> bool:
         """False if there is enough space that history need not be compacted yet."""
         if not self._retention.only_when_full or status.full_members:
             return True
-        used = self._member.size_in_use() if self._member.quota else self._member.state_size()
-        return used > FULL_RATIO * self._member.capacity()
+        return self._member.capacity_in_use() > FULL_RATIO * self._member.capacity()
 
-    def _propose(self, command: Command, before: DatabaseStatus) -> None:
-        self._proposal_pending = True
-        next_due = self._member.host.clock.now() + BUSY_SWEEP_INTERVAL
-        self._member.group.propose(Request(encode(command)), partial(self._answered, before.revision, next_due))
+    def _sweep(self, revision: int, next_due: Instant, reply: object, error: OstrakaError | None) -> None:
+        """Begin to remove the default keyspace's compacted rows. The others remove theirs by themselves."""
+        if not self._proposal_pending:
+            self._answered(revision, next_due, None, error)
 
     def _answered(self, revision: int, next_due: Instant, reply: bytes | None, error: OstrakaError | None) -> None:
         """Remove the compacted rows step by step. If a proposal failed, the next check continues."""
@@ -141,8 +147,6 @@ class AutoCompaction:
             self._proposal_pending = True
             clock.call_at(next_due, partial(self._answered, revision, next_due, reply, None))
         else:
-            self._propose(Sweep(), status)
-
-
-def _ignore(result: object, error: OstrakaError | None) -> None:
-    """Ignore the result of a compaction: after an error, the next check tries again."""
+            self._proposal_pending = True
+            answered = partial(self._answered, status.revision, clock.now() + BUSY_SWEEP_INTERVAL)
+            self._member.group.propose(Request(encode(Sweep())), answered)

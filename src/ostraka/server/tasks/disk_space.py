@@ -91,13 +91,14 @@ class DiskSpaceMonitor:
 
         `scale`: the volume's `volume_scale`.
         """
-        self._min_free: Final = int(MIN_FREE_BYTES * scale)
+        self.min_free: Final = int(MIN_FREE_BYTES * scale)
         self._recovered_free: Final = int(RECOVERED_FREE_BYTES * scale)
         self._reserve: Final = int(RESERVE_BYTES * scale)
         self._interval: Final[Duration] = CHECK_INTERVAL if scale == 1 else MIN_CHECK_INTERVAL
         self._member: Final = member
         self._free: Final = free
         self._reserves: Final = reserves
+        self.on_checked: Final[list[Callable[[bool], None]]] = []  # Called with True if this node is full.
         self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
         self._alarm_pending = False
         self._must_return_space = False  # True from the time when the disk was full until the files are compacted.
@@ -114,6 +115,10 @@ class DiskSpaceMonitor:
         self._member.on_quota_reached.append(self._check_request)
         self._check_regularly()
 
+    def return_space(self) -> None:
+        """Free the space of compacted history as fast as possible."""
+        self._must_return_space = True
+
     def _check_regularly(self) -> None:
         host = self._member.host
         if not host.stopped:
@@ -122,7 +127,7 @@ class DiskSpaceMonitor:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
-        size, limit = entry.size(), self._min_free // _CHECKS_PER_MIN_FREE
+        size, limit = entry.size(), self.min_free // _CHECKS_PER_MIN_FREE
         if quota := self._member.quota:  # Other members admit writes, too, and `ignore_value` repeats a whole value.
             size = max(size, sum([len(each.new.value) for each in outcome.changes if each.new is not None]))
             limit = min(limit, quota // _CHECKS_PER_QUOTA)
@@ -148,7 +153,7 @@ class DiskSpaceMonitor:
         if overview is None:
             return
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
-        headroom = max(self._free() - self._min_free, 0)
+        headroom = max(self._free() - self.min_free, 0)
         keyspaces = member.keyspaces
         member.raises_alarms = keyspaces is None or keyspaces.is_member
         said = member.id in overview.full_members if member.raises_alarms else self._was_raised
@@ -165,7 +170,10 @@ class DiskSpaceMonitor:
         # This member refuses puts at once. The others do so when they have applied the alarm.
         member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
         self._must_return_space = self._must_return_space or reason != ""
-        if overview.full_members and overview.is_sweeping and member.group.role == "leader" and not self._sweeping:
+        for checked in self.on_checked:
+            checked(reason != "")
+        is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
+        if is_urgent and overview.is_sweeping and not self._sweeping:
             self._sweep()
         if self._must_return_space:
             compacted, is_sweeping = self._compaction(overview)
@@ -181,7 +189,7 @@ class DiskSpaceMonitor:
     def _space(self, headroom: int) -> tuple[int, int]:
         """The size of this node's data, and its room."""
         quota = self._member.quota
-        size = self._member.size_in_use() if quota else self._member.state_size()
+        size = self._member.capacity_in_use()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
     def _sweep(self) -> None:
@@ -232,7 +240,7 @@ class DiskSpaceMonitor:
     def _why_full(self, was_full: bool) -> str:
         """The reason why there is no space, or "". `was_full`: there was none before."""
         free, quota = self._free(), self._member.quota
-        needed = self._min_free
+        needed = self.min_free
         if was_full:  # Puts must not use the space of a reserve that was released.
             needed = self._recovered_free + (0 if self._reserves.exist() else self._reserve)
         if free < needed:

@@ -35,7 +35,6 @@ class TimeMarks:
         status = None if member.host.stopped else member.query(ReadStatus())
         if status is None:
             return
-        self.start()
         before, self._marked = self._marked, {}
         for keyspace in member.served.all() if status.cluster_version >= VERSION_13 else ():
             history = keyspace.history()
@@ -44,6 +43,7 @@ class TimeMarks:
                 if history.revision != before.get(keyspace, 1):
                     command = MarkTime(history.revision, self._wall_clock())
                     history.led.propose(Request(encode(command)), partial(self._answered, keyspace))
+        self.start()
 
     def _answered(self, keyspace: ServedKeyspace, reply: bytes | None, error: OstrakaError | None) -> None:
         if error is not None:

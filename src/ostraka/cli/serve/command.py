@@ -204,7 +204,7 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
         warnings.append(
             "--hold-command-version has no effect on a data node: give it to the members"
             if config.join
-            else "--hold-command-version keeps the features of this release off: remove it to complete the upgrade"
+            else "--hold-command-version keeps the features of this release off: to get them, restart without it"
         )
     if config.max_request_bytes > LARGE_REQUEST_BYTES:
         warnings.append(

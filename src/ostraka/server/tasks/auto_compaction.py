@@ -24,6 +24,7 @@ from ostraka.node.group import Group
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.sweeps import add_sweeps
 
 REVISION_MODE_INTERVAL: Final[Duration] = 300 * SECOND
 """The time between compactions by number of revisions, as in etcd."""
@@ -148,5 +149,7 @@ class AutoCompaction:
             clock.call_at(next_due, partial(self._answered, revision, next_due, reply, None))
         else:
             self._proposal_pending = True
+            if status.revision == revision:
+                add_sweeps(self._member.group)
             answered = partial(self._answered, status.revision, clock.now() + BUSY_SWEEP_INTERVAL)
             self._member.group.propose(Request(encode(Sweep())), answered)

@@ -115,6 +115,11 @@ class DiskSpaceMonitor:
         self._member.on_quota_reached.append(self._check_request)
         self._check_regularly()
 
+    def is_sweeping(self) -> bool:
+        """True while any keyspace still has compacted rows."""
+        overview: DatabaseStatus | None = self._member.query(ReadStatus())
+        return overview is not None and self._compaction(overview)[1]
+
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
         self._must_return_space = True
@@ -170,8 +175,6 @@ class DiskSpaceMonitor:
         # This member refuses puts at once. The others do so when they have applied the alarm.
         member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
         self._must_return_space = self._must_return_space or reason != ""
-        for checked in self.on_checked:
-            checked(reason != "")
         is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
         if is_urgent and overview.is_sweeping and not self._sweeping:
             self._sweep()
@@ -179,6 +182,8 @@ class DiskSpaceMonitor:
             compacted, is_sweeping = self._compaction(overview)
             if compacted != self._compacted and not is_sweeping:
                 self._return_space(compacted)
+        for checked in self.on_checked:
+            checked(reason != "")
         if not reason and self._free() >= self._recovered_free + self._reserve:
             self._reserves.keep()
         if bool(reason) != said and not self._alarm_pending:

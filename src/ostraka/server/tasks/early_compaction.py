@@ -40,12 +40,13 @@ class EarlyCompaction:
         self._lowest = min(self._lowest, used)
         filled = (used - self._lowest) / max(member.capacity() - self._lowest, 1)
         is_too_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
+        is_due = now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT
         if is_too_small or not (is_full or filled > KEEP_FROM) or not self._is_allowed():
             self._kept = {}
         elif not self._kept:
             self._kept = {each: history.revision for each in member.served.all() if (history := each.history())}
             self._kept_since = now
-        elif now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT:
+        elif is_due and not self._disk.is_sweeping():  # A further compaction would delay the return of space.
             self._compact(used, now)
 
     def _compact(self, used: int, now: Instant) -> None:

@@ -72,7 +72,7 @@ def test_the_given_number_of_revisions_is_kept() -> None:
 
 def test_the_removal_pauses_while_clients_write() -> None:
     scene = Scene(Retention(revisions=1))
-    scene.put(500)
+    scene.put(5000)
     scene.host.pass_time(REVISION_MODE_INTERVAL)
     scene.put()
     scene.group.decide()

@@ -80,8 +80,7 @@ class AsyncClient(AsyncKV):
         """`endpoints`: a list of `host:port`, `https://host:port` or `unix://path`, or one text with commas.
 
         Without them, it reads `OSTRAKA_ENDPOINTS`, and the command line's variables for TLS and login.
-        `config`: a file with endpoints, certificates and login, such as a `client.yaml` of `ostraka init`. Other
-        arguments override it. Without it and without endpoints, `OSTRAKA_CLIENT_CONFIG` can name the file.
+        `config`: a file with endpoints, certificates and login, such as a `client.yaml` of `ostraka init`.
         `timeout`: maximum seconds for a call.
         `sync_every`: seconds between automatic calls of `sync()`; 0: never.
         `keyspace`: the name of a sharded keyspace; "": the default one.
@@ -92,8 +91,7 @@ class AsyncClient(AsyncKV):
         `ca_cert`: the file with the CA's certificate; None: the CAs of the system.
         `cert`, `cert_key`: the files with the client's certificate and its key, if the server requires them.
         `server_name`: the name in the server's certificate, if the endpoints have another one.
-        `verify`: False: accept any certificate, so that an attacker can read and change everything. It can also be an
-        `ssl.SSLContext`.
+        `verify`: an `ssl.SSLContext`, or False to accept any certificate, which lets attackers read and change data.
 
         `user`, `password`: the client logs in with them before its first call, and again when its token is no longer
         valid. `token`: a token of the cluster or a JWT, instead of a user and a password.

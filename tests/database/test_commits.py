@@ -136,3 +136,14 @@ def test_a_user_needs_the_permissions_for_all_reads_and_writes(database, revisio
     permitted = c.CommitTransaction(1, ((b"read", b""),), (c.Put(b"write"), c.Add(b"both", 1)))
     assert database.do(permitted) == error_messages.USER_EMPTY
     assert database.do(c.ForUser("ada", revision, permitted)) == c.CommitDone(2)
+
+
+@pytest.mark.parametrize("others", [0, 3, 200])
+def test_a_long_range_has_the_same_conflicts_if_the_history_is_read(database, others):
+    database.do(c.ClusterVersion(c.VERSION_13))
+    database.do(writing(*(c.Put(b"k%02d" % number) for number in range(100))))
+    for change in (c.Put(b"l"), c.Put(b"k99"), c.DeleteRange(b"k98"), c.Put(b"kz")):
+        start = database.do(c.Put(b"k00")).revision
+        database.do(writing(*(c.Put(b"a%d" % number) for number in range(others)), change))
+        done = database.do(c.CommitTransaction(start, ((b"k", b"l"),), (c.Put(b"x"),)))
+        assert done == (c.CommitDone(start + 2) if change.key == b"l" else error_messages.conflict(change.key))

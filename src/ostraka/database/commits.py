@@ -8,22 +8,30 @@ Evidence: tests/database/test_commits.py. Reasons: docs/decisions/0027-transacti
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 from ostraka.database import error_messages, mvcc
-from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Failure, Put, Txn
+from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Failure, Put, Range, Txn
 from ostraka.database.results import Cost
 from ostraka.model.decimal_text import add_to_text
 from ostraka.model.machine import TableView
+
+SHORT_RANGE_ROWS: Final = 32
+"""Ranges with fewer rows are checked without the history, whose rows may be large."""
 
 # Compiled code reads a constant of its own module much faster than an imported name.
 _Add: Final = Add
 
 
-def validate(table: TableView, commit: CommitTransaction, revision: int, oldest: int) -> Txn | Failure:
+def validate(
+    table: TableView, commit: CommitTransaction, revision: int, oldest: int, uses_history: bool
+) -> Txn | Failure:
     """The transaction that executes a commit's writes, or the reason to refuse it.
 
     `revision`: the store's. `oldest`: before this revision, a compaction or a restore may have removed changes.
+    `uses_history`: the history is complete, and no member counts all rows of a long range against the limit.
     """
     if commit.revision > revision:
         return error_messages.FUTURE_REVISION
@@ -31,7 +39,10 @@ def validate(table: TableView, commit: CommitTransaction, revision: int, oldest:
         return error_messages.SNAPSHOT_COMPACTED
     cost = Cost()
     for key, range_end in commit.reads:
-        for row in mvcc.last_changes(table, key, range_end):
+        rows = mvcc.last_changes(table, key, range_end)
+        if range_end and uses_history:
+            rows = _until_proven(rows, table, Range(key, range_end), commit.revision)
+        for row in rows:
             if mvcc.revision_of(row) > commit.revision:
                 return error_messages.conflict(mvcc.decode_pair(row).key)
             if not cost.count_row(row):
@@ -43,6 +54,27 @@ def validate(table: TableView, commit: CommitTransaction, revision: int, oldest:
             return operation
         operations.append(operation)
     return Txn((), tuple(operations))
+
+
+def _until_proven(rows: Iterator[bytes], table: TableView, keys: Range, revision: int) -> Iterator[bytes]:
+    """The rows of a range, until the history has shown that none has changed after the revision.
+
+    A range with few keys may have very many deleted ones. The history may be long, too, so both are read in turn.
+    """
+    yield from islice(rows, SHORT_RANGE_ROWS)
+    start, stop = mvcc.present_rows(keys.key, keys.range_end)
+    changes, credit = mvcc.history(table, revision + 1), 0
+    for row in rows:
+        yield row
+        credit += mvcc.BYTES_PER_ROW_COST
+        if credit > 0:
+            change = next(changes, None)
+            if change is None:
+                return
+            if start <= b"c" + change.key < stop:
+                break
+            credit -= mvcc.BYTES_PER_ROW_COST + len(change.key) + len(change.value)
+    yield from rows
 
 
 def needs_space(commit: CommitTransaction) -> bool:

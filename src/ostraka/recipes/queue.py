@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from functools import partial
 from typing import Final, Self
 
 import msgspec
@@ -47,7 +46,7 @@ from ostraka.client.operations import Key, Operation, ValueData, as_bytes
 from ostraka.errors import Compacted, Interrupted, Lost, NoSpace, NotOwner, OstrakaError
 from ostraka.recipes.base import MAX_DELAY, WAIT_TIMEOUT, backoff, commit, error_text, log, may_pass
 from ostraka.recipes.clients import async_client, own_transaction
-from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, failures_of, is_item, name_of
+from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failures_of, is_item, name_of
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
 
 FAILED_PAGE: Final = 20  # Failed items in one request. Each may have a megabyte.
@@ -151,15 +150,15 @@ class AsyncQueue:
             await own_transaction(self._client, transaction).put(item.key, value)
 
     async def length(self) -> int:
-        """The number of items that are ready, delayed or taken, at one revision. It reads all their keys."""
+        """The number of items that are ready, delayed or taken, at one revision."""
         keys = self._keys
         while True:
             revision = (await self._client.range(keys.ready, count_only=True)).revision
-            scan = partial(self._client.scan, revision=revision, keys_only=True)
+            taken = self._client.scan(prefix=keys.taken, revision=revision, keys_only=True)
             with contextlib.suppress(Compacted):
-                count = sum([keys.holder(pair.key) is not None async for pair in scan(prefix=keys.taken)])
+                count = sum([keys.holder(pair.key) is not None async for pair in taken])
                 for prefix in (keys.ready, keys.delayed):
-                    count += sum([is_item(prefix, pair.key) async for pair in scan(prefix + b"0", prefix + b":")])
+                    count += await count_items(self._client, prefix, revision)
                 return count
 
     async def failed(self, limit: int = 100) -> list[FailedItem]:

@@ -6,13 +6,12 @@ value is always the user's own, and workers in Go and of older releases can take
 
 from __future__ import annotations
 
-import re
 import secrets
 from collections.abc import Container
 from functools import partial
 from typing import Final
 
-from ostraka.client import Get, KeyValue
+from ostraka.client import AsyncClient, Get, KeyValue
 from ostraka.client.connections.calls import UNCOUNTED, Calls
 from ostraka.client.kv import RANGE
 from ostraka.client.locks import (
@@ -21,9 +20,8 @@ from ostraka.client.locks import (
 )
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import RangeResult, range_result
+from ostraka.model.queue_items import COUNT_ITEMS, ITEM_NAME
 from ostraka.recipes.base import seconds_until, time_after
-
-_NAME: Final = re.compile(rb"(\d{1,20}-[0-9a-f]{8}|\d{19})(\.\d{1,20})?")  # In our format or in Go's.
 
 
 class QueueKeys:
@@ -62,7 +60,7 @@ class QueueKeys:
 
 def is_item(prefix: bytes, key: bytes) -> bool:
     """True if a key consists of this prefix and the name of an item."""
-    return is_key_of(prefix, key, _NAME)
+    return is_key_of(prefix, key, ITEM_NAME)
 
 
 def name_of(key: bytes) -> bytes:
@@ -88,6 +86,16 @@ def with_failures(name: bytes, failures: int) -> bytes:
 async def read_uncounted(calls: Calls, query: Get) -> RangeResult:
     """Read the first keys of a range. A count of the others would make a long queue slow."""
     return range_result(await calls.unary(RANGE, query.message(), writes=False, metadata=UNCOUNTED))
+
+
+async def count_items(client: AsyncClient, prefix: bytes, revision: int) -> int:
+    """The number of items with this prefix. For etcd and older releases, it reads all their keys."""
+    start, end = prefix + b"0", prefix + b":"  # ":" follows the digits.
+    query = Get(start, end, revision=revision, count_only=True).message()
+    found = await client._calls.unary(RANGE, query, writes=False, metadata=((COUNT_ITEMS, "1"),))
+    if found.more or not found.count:
+        return int(found.count)
+    return sum([is_item(prefix, pair.key) async for pair in client.scan(start, end, revision=revision, keys_only=True)])
 
 
 class ItemSearch:

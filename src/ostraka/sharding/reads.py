@@ -176,7 +176,8 @@ class PageFetcher:
             backwards = listing.backwards
             group, keys = first_piece(self._snapshot.ranges, wanted, at, backwards)
             piece = query if keys == wanted else replace(query, key=keys.start, range_end=keys.end or OPEN_END)
-            found = yield from _read_piece(ledger, group, self._snapshot, ReadAt(piece, at, backwards, listing.packs))
+            ask = ReadAt(piece, at, backwards, listing.packs, listing.item_depth)
+            found = yield from _read_piece(ledger, group, self._snapshot, ask)
             if isinstance(found, Failure):
                 return found
             if isinstance(found, NotMine):  # The keys have just moved to another group.

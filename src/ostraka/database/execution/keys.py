@@ -78,7 +78,8 @@ def execute_txn(context: Context, command: Txn, budget: ResultBudget) -> Reply:
 
 def commit(context: Context, command: commands.CommitTransaction) -> Reply:
     oldest = max(context.state.compact_revision, context.first_revision)
-    writes = commits.validate(context.deletions.table, command, context.state.revision, oldest)
+    uses_history = context.state.cluster_version >= commands.VERSION_13 and not context.deletions.pending
+    writes = commits.validate(context.deletions.table, command, context.state.revision, oldest, uses_history)
     # The handler of `Txn` knows the alarms.
     done = writes if isinstance(writes, Failure) else context.client_handlers[Txn](context, writes)
     if command.reservation and not (isinstance(done, Failure) and done.code == commands.Code.ABORTED):

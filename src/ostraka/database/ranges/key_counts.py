@@ -11,18 +11,17 @@ once, and the result is cached for the next pages of the same list.
 
 The blocks also shorten reads at an earlier revision. Deleted keys keep their rows until a compaction, and such a read
 needs these rows only in the blocks that have changed since its revision.
-
-The blocks are only in memory, and differ between replicas. So no command may depend on them.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ostraka.database import mvcc
-from ostraka.model.machine import Change, TableView
+from ostraka.model.machine import TableView
+from ostraka.model.queue_items import is_item_at
 from ostraka.storage.table.table import Table
 
 BLOCK_KEYS = 250
@@ -41,6 +40,11 @@ _UNCOUNTED: Final = 1 << 63
 """The revision from which the size of an uncounted block holds: later than all others."""
 
 
+def is_counted(key: bytes, item_depth: int) -> bool:
+    """True for a queue item with this number of slashes; with 0, for any key."""
+    return not item_depth or is_item_at(item_depth, key)
+
+
 class _Scan(NamedTuple):
     """The result of reading a part of one block."""
 
@@ -52,10 +56,11 @@ class _Scan(NamedTuple):
 
 
 class KeyCounts:
-    """The blocks of one table. Its owner reports each creation and deletion, or replaces this object."""
+    """The blocks of one table."""
 
-    def __init__(self, newest: int) -> None:
-        """`newest`: the table has no later change."""
+    def __init__(self, newest: int, item_depth: int = 0) -> None:
+        """`newest`: the table has no later change. `item_depth`: see `is_counted`."""
+        self.item_depth: Final = item_depth
         # The first possible present row of each block, in order. The last block only marks the end of all keys.
         self._starts = list(mvcc.present_rows(b"", mvcc.OPEN_END))
         self._sizes = [0, 0]
@@ -63,23 +68,17 @@ class KeyCounts:
         self._earlier: Final[dict[bytes, dict[int, int]]] = {}  # Counts before `_since`, by block and revision.
         self._cached = 0  # The number of counts that were added to `_earlier`.
         self._newest_cached = 0  # Their highest revision.
-        self._last_change = newest  # No key was created or deleted after this revision.
+        self.last_change = newest  # No key was created or deleted after this revision.
         self._compacted = 0
-
-    def note_changes(self, changes: Sequence[Change]) -> None:
-        """Report the changes of an entry."""
-        for change in changes:
-            if change.old is None:
-                self.note(change.key, change.revision, 1)
-            elif change.new is None:
-                self.note(change.key, change.revision, -1)
 
     def note(self, key: bytes, revision: int, difference: int) -> None:
         """Report the creation (1) or deletion (-1) of a key."""
+        if not is_counted(key, self.item_depth):
+            return
         block = bisect_right(self._starts, b"c" + key) - 1
         self._sizes[block] += difference
         self._since[block] = max(self._since[block], revision)
-        self._last_change = max(self._last_change, revision)
+        self.last_change = max(self.last_change, revision)
         if revision <= self._newest_cached:  # A data group may write a transaction after a later one.
             self._earlier.pop(self._starts[block], None)
 
@@ -104,7 +103,7 @@ class KeyCounts:
             block = bisect_right(self._starts, start) - 1
             end = min(stop, self._starts[block + 1])
             if self._size_at(block, revision) is None:
-                scan = _scan_versions(table, start, end, revision, BLOCK_KEYS)
+                scan = self._scan_versions(table, start, end, revision, BLOCK_KEYS)
                 self._keep(block, start, scan, revision, scan.rows >= MIN_BLOCK_KEYS)
                 end = scan.end
             start = end
@@ -134,7 +133,7 @@ class KeyCounts:
         """The kinds of rows of `mvcc` that a read of this block needs."""
         if self._size_at(block, revision) == 0:
             return ""
-        return "c" if min(self._since[block], self._last_change) <= revision else "cd"
+        return "c" if min(self._since[block], self.last_change) <= revision else "cd"
 
     def _size_at(self, block: int, revision: int) -> int | None:
         """The number of a block's keys at a revision, if it is known."""
@@ -176,14 +175,14 @@ class KeyCounts:
 
     def _read_block(self, table: TableView, block: int, start: bytes, stop: bytes, revision: int) -> _Scan:
         """Count the next keys of a block, and keep the result if that saves later work."""
-        stop, since = min(stop, self._starts[block + 1]), min(self._since[block], self._last_change)
+        stop, since = min(stop, self._starts[block + 1]), min(self._since[block], self.last_change)
         is_large = self._since[block] == _UNCOUNTED or self._sizes[block] > 2 * BLOCK_KEYS
         max_rows = BLOCK_KEYS if is_large else 2 * BLOCK_KEYS
-        if since <= revision and isinstance(table, Table):  # It counts without reading values.
+        if since <= revision and not self.item_depth and isinstance(table, Table):  # It counts without reading values.
             size, upto = table.count(start, stop, max_rows)
             scan = _Scan(upto, min(size + 1, max_rows), size, since, size)
         else:
-            scan = _scan_versions(table, start, stop, revision, max_rows)
+            scan = self._scan_versions(table, start, stop, revision, max_rows)
         self._keep(block, start, scan, revision, scan.end < stop or (is_large and scan.rows >= MIN_BLOCK_KEYS))
         return scan
 
@@ -215,17 +214,19 @@ class KeyCounts:
         self._cached += 1
         self._newest_cached = max(self._newest_cached, revision)
 
-
-def _scan_versions(table: TableView, start: bytes, stop: bytes, revision: int, max_rows: int) -> _Scan:
-    """Count by the last change of each key, also of deleted keys."""
-    rows = size = since = found = 0
-    last = mvcc.last_change_id(revision)
-    for _, row in mvcc.scan_last_changes(table, start, stop, False):
-        pair = mvcc.decode_pair(row)
-        if rows >= max_rows:
-            return _Scan(b"c" + pair.key, rows, size, since, found)
-        exists = pair.version > 0
-        changed = pair.create_revision if exists else pair.mod_revision
-        rows, size, since = rows + mvcc.row_cost(row), size + exists, max(since, changed)
-        found += exists if changed <= revision else mvcc.existing_row_upto(table, row, last) is not None
-    return _Scan(stop, rows, size, since, found)
+    def _scan_versions(self, table: TableView, start: bytes, stop: bytes, revision: int, max_rows: int) -> _Scan:
+        """Count by the last change of each key, also of deleted keys."""
+        rows = size = since = found = 0
+        last = mvcc.last_change_id(revision)
+        for _, row in mvcc.scan_last_changes(table, start, stop, False):
+            pair = mvcc.decode_pair(row)
+            if rows >= max_rows:
+                return _Scan(b"c" + pair.key, rows, size, since, found)
+            rows += mvcc.row_cost(row)
+            if not is_counted(pair.key, self.item_depth):
+                continue
+            exists = pair.version > 0
+            changed = pair.create_revision if exists else pair.mod_revision
+            size, since = size + exists, max(since, changed)
+            found += exists if changed <= revision else mvcc.existing_row_upto(table, row, last) is not None
+        return _Scan(stop, rows, size, since, found)

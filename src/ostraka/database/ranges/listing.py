@@ -35,6 +35,7 @@ class Counting(Enum):
     NEVER = 0  # The count is 0 if more keys exist.
     FIRST = 1  # Counting is cheapest while the revision is still the newest.
     LAST = 2  # Only if keys are left unread. This saves a round trip if pages come from other nodes.
+    ITEMS = 3  # The same, but a query for only the count follows `model.queue_items.COUNT_ITEMS`.
 
 
 class Listing:
@@ -44,6 +45,7 @@ class Listing:
         """`revision`: that of the reply's header. `packs`: the driver will call `pack`, and not `result`."""
         self.revision: Final = revision
         self.packs: Final = packs and not query.count_only and is_as_stored(query)  # True if pages may be packed.
+        self.item_depth: Final = query.key.count(b"/") if counting is Counting.ITEMS and query.count_only else 0
         self.unread = query
         self.backwards = wants_last_keys(query) and not query.count_only  # The direction of the next page.
         self.is_complete = False
@@ -145,7 +147,7 @@ class Listing:
         self.response = reply.getvalue()
 
     def _has_more(self) -> bool:
-        return 0 < self._query.limit < self.found
+        return 0 < self._query.limit < self.found or self.item_depth > 0
 
     def _take_parts(self) -> Iterator[bytes]:
         while self._packed:

@@ -19,6 +19,7 @@ from ostraka.database.mvcc import (
     decode_pair,
     existing_row_upto,
     is_filtered,
+    key_of,
     last_change_id,
     matches_filters,
     pair_offset,
@@ -26,7 +27,9 @@ from ostraka.database.mvcc import (
     row_cost,
     scan_last_changes,
 )
-from ostraka.database.ranges.key_counts import KeyCounts
+from ostraka.database.ranges.creation_order import asks_for_waiters
+from ostraka.database.ranges.indexes import RangeIndexes
+from ostraka.database.ranges.key_counts import is_counted
 from ostraka.database.ranges.order import ends_at_limit, has_surplus, sort
 from ostraka.database.stored_pairs import add_stored_key
 from ostraka.model.machine import TableView
@@ -48,6 +51,11 @@ class Page:
         self.bound: Final = bound  # The start of the unread part, or its end if read backwards. Empty: none is left.
 
 
+def needs_indexes(query: Range, revision: int, newest: int) -> bool:
+    """True if indexes can shorten this read. Until one does, writes need not update any."""
+    return bool(query.range_end) and (query.count_only or revision < newest or asks_for_waiters(query))
+
+
 class PageReader:
     """Reads pages from the present state of a table."""
 
@@ -55,45 +63,57 @@ class PageReader:
         self,
         table: TableView,
         newest: int,
-        counts: KeyCounts | None = None,
+        indexes: RangeIndexes | None = None,
         max_rows: int = UNLIMITED_ROWS,
         more_rows: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`newest`: the table has no later change. Without `counts`, all keys and deleted keys are read.
+        """`newest`: the table has no later change. Without `indexes`, all keys and deleted keys are read.
 
         A page ends after `max_rows`, unless `more_rows` then allows further ones. A large row counts as several.
         """
         self._table: Final = table
         self._newest: Final = newest
-        self._counts: Final = counts
+        self._indexes: Final = indexes
         self._max_rows: Final = max_rows
         self._more_rows: Final = more_rows
 
-    def read(self, query: Range, revision: int, backwards: bool, packs: bool) -> Page:
-        """The first page of a valid query at a readable revision. `packs` needs a query that `is_as_stored`."""
-        counts, keys = self._counts, _PageBuilder(query, backwards, packs)
+    def read(self, query: Range, revision: int, backwards: bool, packs: bool, item_depth: int = 0) -> Page:
+        """The first page of a valid query at a readable revision. The other arguments are those of its `Listing`."""
+        table, indexes, keys = self._table, self._indexes, _PageBuilder(query, backwards, packs, item_depth)
         last = last_change_id(revision) if revision < self._newest else b""
         if not query.range_end:
-            row = self._table.get(b"c" + query.key)
-            if last:
-                row = existing_row_upto(self._table, row or self._table.get(b"d" + query.key), last)
-            if row:
-                keys.add(row)
+            self._look_up(query.key, last, keys)
             return keys.page(b"")
         start, stop = present_rows(query.key, query.range_end)
         if start >= stop:
             return keys.page(b"")
-        if query.count_only and counts is not None:
-            count, rest = counts.count(self._table, start, stop, revision)
+        if indexes is not None and query.count_only:
+            count, rest = indexes.counts(item_depth).count(table, start, stop, revision)
             return Page([], b"", count, rest[1:])
+        order = indexes.orders.get(query.key) if indexes is not None and asks_for_waiters(query) else None
+        if order is not None and order.since <= revision and (candidates := order.candidates(query)) is not None:
+            for key in candidates:
+                self._look_up(key, last, keys)
+            keys.count = order.count
+            return keys.page(b"")
         name, skipped = self._collect(self._scan(start, stop, revision, backwards), last, keys)
         bound = b"c" + name[1:] + (b"" if backwards else b"\0")
         if not name or not start < bound < stop:
             bound = b""
-        if skipped and counts is not None:
+        if indexes is not None:
             start, stop = (bound or start, stop) if backwards else (start, bound or stop)
-            counts.note_skipped(self._table, start, stop, revision, skipped)
+            indexes.keys.note_skipped(table, start, stop, revision, skipped)
+            if asks_for_waiters(query):
+                indexes.add_order(table, query, keys.count)
         return keys.page(bound[1:])
+
+    def _look_up(self, key: bytes, last: bytes, keys: _PageBuilder) -> None:
+        """Add one key, if it exists. `last`: the last change that is visible; empty: all are."""
+        row = self._table.get(b"c" + key)
+        if last:
+            row = existing_row_upto(self._table, row or self._table.get(b"d" + key), last)
+        if row:
+            keys.add(row)
 
     def _collect(self, rows: _Rows, last: bytes, keys: _PageBuilder) -> tuple[bytes, int]:
         """Fill a page. Returns the name of its last row if rows may follow, and the number of skipped rows."""
@@ -119,15 +139,16 @@ class PageReader:
         """The last changes of at least those keys that existed at the revision."""
         if revision >= self._newest:
             return self._table.scan(start, stop, backwards)
-        if self._counts is None:
+        if self._indexes is None:
             return scan_last_changes(self._table, start, stop, backwards)
-        return chain.from_iterable(self._counts.scans(self._table, start, stop, revision, backwards))
+        return chain.from_iterable(self._indexes.keys.scans(self._table, start, stop, revision, backwards))
 
 
 class _PageBuilder:
     """The keys of a page while it is read."""
 
-    def __init__(self, query: Range, backwards: bool, packs: bool) -> None:
+    def __init__(self, query: Range, backwards: bool, packs: bool, item_depth: int) -> None:
+        self._item_depth: Final = item_depth
         self._query: Final = query
         self._packs: Final = packs
         self._only_counts: Final = query.count_only
@@ -137,17 +158,18 @@ class _PageBuilder:
         self._has_values: Final = not query.keys_only or query.sort_target == SortTarget.VALUE
         self._pairs: Final[list[KeyValue]] = []
         self._parts: Final[list[bytes]] = []
-        self._count = 0
+        self.count = 0
 
     def add(self, row: bytes) -> bool:
         """Add an existing key. Returns False if it is beyond the limit, so that the page is complete."""
-        self._count += 1
         if self._only_counts:
+            self.count += is_counted(key_of(row), self._item_depth)
             return True
+        self.count += 1
         if self._packs:
-            if self._count <= self._wanted:
+            if self.count <= self._wanted:
                 add_stored_key(self._parts, row, pair_offset(row), self._has_values)
-            return self._count <= self._wanted
+            return self.count <= self._wanted
         pair, pairs = decode_pair(row), self._pairs
         if not self._is_filtered or matches_filters(self._query, pair):
             pairs.append(pair if self._has_values else replace(pair, value=b""))
@@ -158,4 +180,4 @@ class _PageBuilder:
     def page(self, bound: bytes) -> Page:
         if 0 < self._limit < len(self._pairs) - 1:
             sort(self._query, self._pairs)
-        return Page(self._pairs, b"".join(self._parts), self._count, bound)
+        return Page(self._pairs, b"".join(self._parts), self.count, bound)

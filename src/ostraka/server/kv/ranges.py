@@ -33,13 +33,14 @@ from ostraka.database.mvcc import (
     revision_error,
 )
 from ostraka.database.ranges.listing import Counting, Listing
-from ostraka.database.ranges.pages import Page, PageReader
+from ostraka.database.ranges.pages import Page, PageReader, needs_indexes
 from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import TableView
+from ostraka.model.queue_items import COUNT_ITEMS
 from ostraka.server.auth.access import AccessControl, refusal_of
-from ostraka.server.kv.range_counts import RangeCounts
+from ostraka.server.kv.range_indexes import DefaultIndexes
 from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
@@ -88,7 +89,7 @@ class RangeReader:
     """Reads the ranges that the clients of one member request."""
 
     def __init__(self, member: Member) -> None:
-        self.counts: Final = RangeCounts(member.group)
+        self.indexes: Final = DefaultIndexes(member.group)
         self.member: Final = member
         self._rows_left = ROWS_PER_TURN  # Rows that this turn may still read.
         self._time_used: Duration = 0  # The time that this turn has used.
@@ -293,7 +294,10 @@ UNCOUNTED: Final = "ostraka-uncounted"
 """Metadata of reads with a limit whose replies need no `count`. So the server need not read the rest of the range."""
 
 
-def counting_of(rpc: Rpc, usual: Counting) -> Counting:
+def counting_of(rpc: Rpc, usual: Counting, knows_items: bool = True) -> Counting:
+    """The counting that a call asks for. `knows_items`: all nodes with pages can count items."""
+    if knows_items and COUNT_ITEMS in rpc.call.head.metadata:
+        return Counting.ITEMS
     return Counting.NEVER if UNCOUNTED in rpc.call.head.metadata else usual
 
 
@@ -324,7 +328,7 @@ class _RangeRead:
         self.call: Final = rpc.call
         self.share: Final = Share(reader.member.host.read_memory)
         self._member: Final = reader.member
-        self._counts: Final = reader.counts
+        self._indexes: Final = reader.indexes
         self._rpc: Final = rpc
         self._query: Final = query
         self._is_stream: Final = is_stream
@@ -426,12 +430,12 @@ class _RangeRead:
         query, revision = listing.unread, max(self._query.revision, 0) or listing.revision
         if refused := revision_error(revision, status.revision, status.compact_revision):
             raise CallRefused(refused)
-        needs_counts = pinned is None and bool(query.range_end) and (query.count_only or revision < status.revision)
-        counts = self._counts.for_range(query, status) if needs_counts else None
+        is_indexed = pinned is None and needs_indexes(query, revision, status.revision)
+        indexes = self._indexes.for_range(query, status) if is_indexed else None
         table = pinned or self._visible(self._member.group.table)
-        reader = PageReader(table, status.revision, counts, self._take_rows(), self._more_rows)
-        page = reader.read(query, revision, listing.backwards, listing.packs)
-        if counts is None or not query.count_only:
+        reader = PageReader(table, status.revision, indexes, self._take_rows(), self._more_rows)
+        page = reader.read(query, revision, listing.backwards, listing.packs, listing.item_depth)
+        if indexes is None or not query.count_only:
             self.cost += min(page.count, ROWS_PER_TURN)
         return page
 

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 from ostraka.api.packing import Packer, pack_stream_part
 from ostraka.database.commands import (
+    VERSION_13,
     Command,
     Compact,
     CompactDone,
@@ -162,8 +163,9 @@ class ShardedKV(KeyspaceKV):
 
     def _read_snapshot(self, rpc: Rpc, read: Read) -> Steps[Result]:
         def packed(at: Timestamp) -> Work[bytes | Failure]:
-            counting = counting_of(rpc, Counting.LAST)
-            return rpc.sharded.coordinator.read_packed(read.as_range(), at, counting, header)
+            coordinator = rpc.sharded.coordinator
+            counting = counting_of(rpc, Counting.LAST, coordinator.attempts.knows(VERSION_13))
+            return coordinator.read_packed(read.as_range(), at, counting, header)
 
         def header(revision: int) -> bytes:
             return rpc.keyspace.packer.header(revision)

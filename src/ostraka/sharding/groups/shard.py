@@ -34,9 +34,10 @@ from ostraka.database.commands import (
     Reply,
     Response,
 )
+from ostraka.database.commits import SHORT_RANGE_ROWS
 from ostraka.database.digest import TrackedTable
-from ostraka.database.ranges.key_counts import KeyCounts
-from ostraka.database.ranges.pages import PageReader
+from ostraka.database.ranges.indexes import RangeIndexes
+from ostraka.database.ranges.pages import PageReader, needs_indexes
 from ostraka.database.results import ResultBudget
 from ostraka.database.txn import holds
 from ostraka.model.ids import GroupId, Index
@@ -124,8 +125,6 @@ MAX_ROWS_TO_READ = 2_000
 
 MAX_CHANGES_TO_SCAN = 10_000
 """Maximum number of rows that are read to find out if a range has changed. Above it, the range counts as changed."""
-SHORT_RANGE_ROWS: Final = 32
-"""Ranges with fewer rows are checked without the history, whose rows may be large."""
 
 SWEEP_CHANGES_PER_ENTRY: Final = 40
 """Maximum number of changes that each log entry reads, to remove compacted versions."""
@@ -191,7 +190,7 @@ class Shard(GroupMachine):
         self._saved_state = row
         self._holdings = Holdings(table, self._first_ranges if row is None else ())
         self._locks = Locks(table)
-        self._counts: KeyCounts | None = None  # Until a range is counted, writes need not update them.
+        self._indexes: RangeIndexes | None = None  # None until a read needs them.
         self._resolved = AgingRows(table, b"t")
         newest = next(iter(table.scan(b"h", b"i", reverse=True)), None)
         self._newest: Timestamp = 0 if newest is None else mvcc.decode_pair(newest[1]).mod_revision
@@ -207,8 +206,8 @@ class Shard(GroupMachine):
 
     def _save(self) -> None:
         self._changes.sort(key=_revision)  # Changes of one revision stay in the order of `sub`.
-        if self._counts is not None:
-            self._counts.note_changes(self._changes)
+        if self._indexes is not None:
+            self._indexes.note_changes(self._changes)
         self._resolved.delete_before(self._state.floor)
         self._sweep(SWEEP_CHANGES_PER_ENTRY)
         self._holdings.save()
@@ -304,11 +303,11 @@ class Shard(GroupMachine):
             return refused
         if timestamp < self._state.compacted:
             return error_messages.COMPACTED
-        if query.range_end and (query.count_only or timestamp < self._newest):
-            self._counts = self._counts or KeyCounts(self._newest)
-            self._counts.note_compaction(self._state.compacted)
-        reader = PageReader(self._table, self._newest, self._counts, MAX_ROWS_TO_READ)
-        page = reader.read(query, timestamp, ask.backwards, ask.packs)
+        if needs_indexes(query, timestamp, self._newest):
+            self._indexes = self._indexes or RangeIndexes(self._newest)
+            self._indexes.note_compaction(self._state.compacted)
+        reader = PageReader(self._table, self._newest, self._indexes, MAX_ROWS_TO_READ)
+        page = reader.read(query, timestamp, ask.backwards, ask.packs, ask.item_depth)
         if page.bound:
             keys = KeyRange(page.bound, keys.end) if ask.backwards else KeyRange(keys.start, page.bound)
         holders = tuple(sorted(self._locks.writers(keys)))
@@ -658,7 +657,7 @@ class Shard(GroupMachine):
         if refused := self._holdings.arrival_error(command):
             return refused
         self._holdings.hold(command, Holding.OWNED)
-        self._counts = None  # They lack the versions that were loaded or removed while the range was not readable.
+        self._indexes = None  # They lack the versions that were loaded or removed while the range was not readable.
         state = self._state
         state.floor = max(state.floor, command.floor)
         state.compact(command.compacted, command.compacted)

@@ -166,7 +166,7 @@ def test_in_an_older_cluster_the_asked_member_refuses(low_limits):
     get, put = etcd.RequestOp(request_range={"key": b"k"}), etcd.RequestOp(request_put={"key": b"mark"})
     (outcome,) = world.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(success=[put, *[get] * 9]))
     assert outcome.message == error_messages.RESULTS_TOO_LARGE.message
-    assert not world.group.proposed
+    assert not world.engine.proposed
 
 
 def test_the_asked_member_does_not_deny_that_a_repeated_request_was_executed():

@@ -10,21 +10,20 @@ import pytest
 
 from ostraka.database.commands import SessionBegun, encode
 from ostraka.database.error_messages import EMPTY_KEY, SESSION_UNKNOWN
-from ostraka.database.machine import Database
 from ostraka.embed import calls
 from ostraka.embed.definition import Definition
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.errors import OutcomeUnknown, Refused
 from tests.embed.machines import Counter
-from tests.server.scripted import ScriptedGroup, ScriptedHost
+from tests.server.scripted import World
 
 
-class Program:
+class Program(World):
     """The calls of a program that embeds a member."""
 
     def __init__(self, loop):
-        self.loop, self.host, self.group = loop, ScriptedHost(), ScriptedGroup()
-        self.group.machine = Database(self.group.table, make_application=partial(ReplicatedObjects, []))
+        super().__init__(platform={"make_application": partial(ReplicatedObjects, [])})
+        self.loop = loop
         self.queue, self.definition = calls.CallQueue(self.host, self.group), Definition(Counter, "Counter")
 
     def call(self):
@@ -33,7 +32,7 @@ class Program:
         return promise
 
     def answer(self, reply, error=None):
-        [(_, answered)], self.group.proposed = self.group.proposed, []
+        [(_, answered)] = self.engine.proposed
         answered(reply, error)
 
 
@@ -47,28 +46,28 @@ def program(monkeypatch):
 def test_waiting_calls_are_sent_after_the_session_was_evicted(program, monkeypatch):
     monkeypatch.setattr(calls, "MAX_OPEN_REQUESTS", 1)
     first = program.call()
-    program.host.turn()
+    program.clock.turn()
     program.answer(encode(SessionBegun(1)))
     program.answer(None, OutcomeUnknown("the leader is lost"))
-    program.host.pass_time(calls.RETRY_PAUSE)
+    program.clock.pass_time(calls.RETRY_PAUSE)
     second = program.call()
-    program.host.turn()
+    program.clock.turn()
     program.answer(encode(SESSION_UNKNOWN))
-    program.host.turn()
+    program.clock.turn()
     assert isinstance(first.exception(), OutcomeUnknown) and not second.done()
-    assert program.group.proposed, "the second call should not wait for the deadline of the first"
+    assert program.engine.proposed, "the second call should not wait for the deadline of the first"
 
 
 def test_many_calls_are_sent_in_two_turns(program, monkeypatch):
     """The callers of the first part can continue while the second part is still written to the log."""
     monkeypatch.setattr(calls, "MIN_SPLIT_BYTES", 1)
     first = program.call()
-    program.host.turn()
+    program.clock.turn()
     program.answer(encode(SessionBegun(1)))
     program.answer(encode(EMPTY_KEY))
     assert isinstance(first.exception(), Refused)
     for _ in range(10):
         program.call()
     for count in (1, 2, 2):
-        program.host.turn()
-        assert len(program.group.proposed) == count
+        program.clock.turn()
+        assert len(program.engine.proposed) == count

@@ -90,8 +90,8 @@ def services(data: bytes) -> None:
     outcomes = world.call(path, data[1:])
     for _ in range(100):  # The Auth service waits up to 60 times for the cluster version.
         if not outcomes:
-            world.group.decide()
-            world.host.ring()
+            world.engine.decide()
+            world.clock.ring()
             world.deliver()
     assert len(outcomes) == 1, f"{path} was not answered"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 
 from ostraka.model.effects import Effect, Record
@@ -18,6 +19,7 @@ from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from ostraka.transport.network import Channel, Receiver
+from ostraka.transport.peer_traffic import PeerTraffic
 
 MEMBERS = Members((1, 2, 3))
 
@@ -144,6 +146,7 @@ class ManualNetwork:
         self.sent: list[tuple[int, wire.AnyFrame, Channel]] = []
         self.members: Mapping[int, str] = {}
         self.configured = 0
+        self.traffic = defaultdict(PeerTraffic)
 
     def start(self, receiver: Receiver) -> None: ...
 
@@ -152,6 +155,12 @@ class ManualNetwork:
 
     def send(self, to: int, frame: bytes, channel: Channel = Channel.CONSENSUS) -> None:
         self.sent.append((to, wire.decode_frame(frame), channel))
+
+    def round_trip_times(self) -> dict[int, float]:
+        return {}
+
+    def reporting_peers(self) -> set[int]:
+        return set()
 
     def cork(self) -> None: ...
 

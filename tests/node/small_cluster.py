@@ -9,22 +9,18 @@ import random
 
 from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
-from ostraka.database.machine import Database
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.model.requests import Members, Request
-from ostraka.node.admission.gate import PeerGate
 from ostraka.node.catalog.directory import CatalogDirectory
-from ostraka.node.catalog.follower import CatalogFollower
-from ostraka.node.catalog.publisher import CatalogPublisher
 from ostraka.node.flush_policy import FlushPolicy
-from ostraka.node.host import Host
-from ostraka.node.keyspaces.buckets import Buckets
-from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.server.assembly.platform import Platform
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
+from ostraka.transport import wire
 from ostraka.transport.network import Channel
-from tests.node.scripted import ManualDisk, ManualFile
+from tests.node.in_memory import PatchableStore, make_node
+from tests.node.scripted import ManualDisk, ManualFile, ManualNetwork
 
 
 class Loop:
@@ -81,10 +77,12 @@ class File(ManualFile):
         self.disk.sync_dir(done, point)
 
 
-class Network:
+class Network(ManualNetwork):
     """Connections between all running nodes that know each other."""
 
     def __init__(self, cluster, node):
+        super().__init__()
+        self.deaf_groups = set()  # The groups of this node whose messages are lost.
         self.cluster, self.node, self.members, self.receiver = cluster, node, {}, None
         self.gate, self.disk, self.will_redial = None, cluster.disks.get(node, 100 + node), False
 
@@ -134,48 +132,42 @@ class Network:
         if peer in self.cluster.networks:
             self.cluster.networks[peer].redial_later()
 
+    def loses(self, frame):
+        said = wire.decode_frame(frame) if self.deaf_groups else None
+        return isinstance(said, wire.ConsensusMessage) and said.group in self.deaf_groups
+
     def send(self, to, frame, channel=Channel.CONSENSUS):
         def arrive():
             other = self.cluster.networks.get(to)
-            if other is not None and self.node in other.connected:
+            if other is not None and self.node in other.connected and not other.loses(frame):
                 other.receiver.received(self.node, frame)
 
         self.cluster.loop.call_at(self.cluster.loop.time + MILLISECOND // 20, arrive)
 
-    def cork(self): ...
-
-    def flush(self): ...
-
 
 class Node:
-    """A running node."""
+    """A running node, without the tasks of a server."""
 
     def __init__(self, cluster, number, disk, store, voters):
-        self.number, self.disk, self.store = number, disk, store
+        self.number, self.disk, self.store = number, disk, PatchableStore(store)
         self.said, self.failures = [], []
         network = Network(cluster, number)
-        self.host = Host(
-            identity=Identity(7, number, network.disk),
-            clock=cluster.loop,
-            disk=disk,
-            store=store,
-            network=network,
-            dice=random.Random(f"{number} {cluster.loop.time}"),
-            addresses={each: f"http://{each}" for each in (1, 2, 3)},
-            upkeep=cluster.upkeep,
-            say=self.said.append,
-            on_failure=self.failures.append,
+        platform = Platform(cluster.loop, random.Random(f"{number} {cluster.loop.time}"))
+        platform.flush_policy, platform.say = cluster.upkeep, self.said.append
+        platform.secrets = random.Random(next(cluster.loop.count))
+        self.server = make_node(
+            Identity(7, number, network.disk),
+            Members(voters),
+            {each: f"http://{each}:2380" for each in (1, 2, 3)},
+            *(cluster.loop, disk, self.store, network, platform),
+            consensus=cluster.consensus.name,
+            settings=cluster.settings,
+            join=("http://1",) if number in cluster.data_nodes else (),
         )
-        if number in cluster.data_nodes:
-            group = CatalogFollower(self.host, Database, cluster.settings).group
-        else:
-            group = self.host.open_group(DEFAULT_GROUP, cluster.consensus, Database, Members(voters), cluster.settings)
-            CatalogPublisher(self.host, group)
-        self.default = group
-        self.keyspaces = Keyspaces(self.host, group, cluster.consensus, cluster.settings)
-        self.buckets = Buckets(self.host, group, self.keyspaces, lambda: cluster.loop.time)
-        network.gate = PeerGate(self.host, group, f"n{number}", next(cluster.loop.count) + 1)
-        self.host.start(CatalogDirectory(self.host, group, self.host.initial_addresses))
+        self.host, self.default = self.server.host, self.server.group
+        self.keyspaces, self.buckets = self.server.keyspaces, self.server.buckets
+        self.server.on_failure.append(lambda reason: self.failures.append(self.host.failed))
+        self.host.start(CatalogDirectory(self.host, self.default, self.host.initial_addresses))
 
 
 class Cluster:
@@ -190,7 +182,7 @@ class Cluster:
         for number in (1, 2, 3):
             self.start(number)
         self.until(lambda: self.leader(DEFAULT_GROUP))
-        self.do(c.InitialMembers(tuple((number, (f"http://{number}",)) for number in (1, 2, 3))))
+        self.do(c.InitialMembers(tuple((number, (f"http://{number}:2380",)) for number in (1, 2, 3))))
         self.do(c.ClusterVersion(version))
 
     def start(self, number, files=None, store=None, voters=(1, 2, 3)):
@@ -201,7 +193,7 @@ class Cluster:
 
     def join(self, number, zone="", machine=0):
         """Add a data node, start it, and wait until it has the catalog."""
-        row = c.Node(number, f"n{number}", (f"http://{number}",), (), zone, machine or number, 100 + number)
+        row = c.Node(number, f"n{number}", (f"http://{number}:2380",), (), zone, machine or number, 100 + number)
         assert self.do(c.AddNode(row)) == c.Done()
         self.data_nodes.add(number)
         node = self.start(number)

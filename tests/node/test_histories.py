@@ -169,7 +169,7 @@ def test_old_data_nodes_serve_nothing_beside_members_that_started_empty(version)
     site.disks = {each: 200 + each for each in MEMBERS}
     for each in MEMBERS:
         site.start(each)
-    site.do(c.InitialMembers(tuple((each, (f"http://{each}",)) for each in MEMBERS)))
+    site.do(c.InitialMembers(tuple((each, (f"http://{each}:2380",)) for each in MEMBERS)))
     site.register()
     site.do(c.ClusterVersion(c.VERSION_13))
     site.place("orders", 1)

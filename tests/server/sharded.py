@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 from ostraka.api.services import KEYSPACE, METHODS
@@ -11,82 +10,28 @@ from ostraka.database.commands import (
     ClusterVersion,
     CreateKeyspace,
     InitialMembers,
-    Keyspace,
-    ListBuckets,
-    ListKeyspaces,
-    ListNodes,
-    ListPlacements,
-    NodeState,
-    encode,
 )
-from ostraka.model.ids import SECOND
-from ostraka.model.requests import Request
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.sharded import Keyspaces
-from ostraka.node.placement.overview import NO_RING, Contact, NodeView, Overview
-from ostraka.node.placement.placer import Placer
+from ostraka.model.ids import MILLISECOND
+from ostraka.model.requests import Members
 from ostraka.transport.http2.client import Outcome as Ending
-from tests.sharding.local_keyspace import KEYSPACE as ORDERS_KEYSPACE
 from tests.sharding.local_keyspace import LocalKeyspace
 
-from .scripted import ME, OTHER, World
+from .scripted import ME, URLS, World
 
 ORDERS = {KEYSPACE: "orders"}
-
-
-class ScriptedPlacer:
-    """A `Placer` that plans nothing. All nodes are alive, except the `silent` ones."""
-
-    lacks_space, can_move, has_full_node = Placer.lacks_space, Placer.can_move, Placer.has_full_node
-    has_data_nodes, machines = False, 0
-
-    def __init__(self, catalog: Any) -> None:
-        self._catalog, self.silent, self.reports = catalog, set[int](), SimpleNamespace()
-
-    @property
-    def placements(self) -> Any:
-        return self._catalog.query(ListPlacements())
-
-    def overview(self) -> Overview:
-        nodes = [each for each in self._catalog.query(ListNodes()) if each.state is not NodeState.REMOVED]
-        views = {each.id: NodeView(each, Contact.SILENT if each.id in self.silent else Contact.ALIVE) for each in nodes}
-        known, keyspaces = self._catalog.query(ListBuckets()), self._catalog.query(ListKeyspaces())
-        return Overview(views, keyspaces, self.placements, buckets=known.buckets, ring=known.ring or NO_RING)
-
-
-class OpenKeyspaces(dict):  # type: ignore[type-arg]
-    """`node.keyspaces.sharded.Keyspaces` for keyspaces that the test has opened."""
-
-    end_old_permissions, _end_old_permissions = Keyspaces.end_old_permissions, Keyspaces._end_old_permissions
-
-    def __init__(self, world: World, keyspaces: Any) -> None:
-        super().__init__(keyspaces)
-        self._host, self._group, self._open, self._timeout = world.host, world.group, self, SECOND
-        self.placer, self.is_member, self.change_refusal = ScriptedPlacer(world.group), True, lambda: ""
-
-    live_size = Keyspaces.live_size
-
-    def open(self) -> list[Any]:
-        return list(self.values())
-
-    def known(self) -> list[Keyspace]:
-        return [each.keyspace for each in self.values()]
 
 
 class ShardedWorld(World):
     """The group `LEFT` has the keys before "m", and `RIGHT` the others."""
 
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        self.local = LocalKeyspace()
-        orders = OpenKeyspace(self.local.host, ORDERS_KEYSPACE, self.local.groups, 5 * SECOND)
-        self.local.clock.run()  # Its groups are compared with the ledger.
-        self.open = OpenKeyspaces(self, {"orders": orders})
-        self.member.keyspaces = self.open  # type: ignore[assignment]
-        peers = ((ME, ("http://127.0.0.1:1",)), (OTHER, ("http://127.0.0.1:2",)))
-        for command in (InitialMembers(peers), ClusterVersion(COMMAND_VERSION)):
-            self.group.propose(Request(encode(command)), lambda reply, error: None)
-        self.group.decide()
+    def __init__(self, version: int = COMMAND_VERSION, **options: Any) -> None:
+        super().__init__(Members((ME,)), **options)
+        self.clock.timers.clear()  # The regular clean-up would add commands and revisions to those of the test.
+        create = CreateKeyspace("orders", 2, (b"m",), (ME,))
+        self.execute(InitialMembers(((ME, (URLS[ME],)),)), ClusterVersion(version), create)
+        self.clock.run()
+        self.open = self.node.keyspaces._open
+        self.local = LocalKeyspace(self.host)
 
     def end(self, path: str, request: Any, **metadata: str) -> Any:
         """The reply to a call, or its status and text."""
@@ -98,10 +43,10 @@ class ShardedWorld(World):
         for _ in range(100):
             if outcomes:
                 break
-            self.group.decide()
-            self.host.turn()
-            self.local.clock.run()
-            self.local.turn()
+            self.engine.decide()
+            self.clock.turn()
+            self.clock.run()
+            self.local.turn(10 * MILLISECOND)
             self.deliver()
         assert outcomes, "no answer"
         return outcomes[0]
@@ -114,13 +59,13 @@ class ShardedWorld(World):
     def settle(self) -> None:
         """Let time pass until all calls have ended, and watches have their events."""
         for _ in range(100):
-            self.group.decide()
-            self.host.turn()
-            self.local.clock.run()
-            if not (self.member.pending_calls or self.group.proposed or self.group.reads or self.local.disk.waiting):
+            self.engine.decide()
+            self.clock.turn()
+            self.clock.run()
+            if not (self.member.pending_calls or self.engine.proposed or self.engine.reads or self.disk.waiting):
                 break
-            self.local.turn()
-        self.host.turn()
+            self.local.turn(MILLISECOND)
+        self.clock.turn()
         self.deliver()
 
     def sharded(self, path: str, request: Any, **metadata: str) -> Any:
@@ -130,12 +75,6 @@ class ShardedWorld(World):
 
 class KeyspaceWorld(ShardedWorld):
     """All calls about keys use the keyspace `orders`, so that tests of the default keyspace can use it, too."""
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        create = CreateKeyspace("orders", 2, (b"m",), (ME,))
-        self.group.propose(Request(encode(create)), lambda reply, error: None)
-        self.group.decide()
 
     def call(self, path: str, request: Any, **metadata: str) -> list[Ending]:
         return super().call(path, request, **_with_keyspace(path, metadata))

@@ -144,8 +144,8 @@ def test_an_unknown_token_waits_for_a_read_index(world):
     """The client may have got its token from another member, whose log this one has not applied yet."""
     enable(world)
     outcomes = world.call(RANGE, etcd.RangeRequest(key=b"a", serializable=True), token="abcdefghijklmnop.99")
-    assert not outcomes and len(world.group.reads) == 1
-    world.group.refuse(NotLeader("no leader"))
+    assert not outcomes and len(world.engine.reads) == 1
+    world.engine.refuse(NotLeader("no leader"))
     world.deliver()
     assert outcomes[0].message == "etcdserver: no leader", "the token may be valid, so the client must not log in again"
 
@@ -190,7 +190,7 @@ def test_a_write_is_checked_when_it_is_applied(world):
     assert refused(world, PUT, etcd.PutRequest(key=b"a"), token=ann) == DENIED
     replies: list[bytes] = []
     world.group.propose(Request(encode(PutCommand(b"a"))), lambda reply, error: replies.append(reply))
-    world.group.decide()
+    world.engine.decide()
     assert decode_reply(replies[0]) == Failure(*EMPTY), "a member that does not know yet that users exist"
 
 
@@ -206,8 +206,8 @@ def test_a_change_of_roles_does_not_make_other_users_writes_fail(world):
         lock = world.call(LOCK, etcd.LockRequest(name=b"a"), token=ann)
         allowed = world.call(PUT, etcd.PutRequest(key=b"a", value=b"1"), token=ann, **metadata)
         forbidden = world.call(PUT, etcd.PutRequest(key=b"c"), token=ann)
-        world.group.decide()
-        assert len(world.group.proposed) == 3, "all are repeated"
+        world.engine.decide()
+        assert len(world.engine.proposed) == 3, "all are repeated"
         world.settle()
         world.decided(
             "/v3lockpb.Lock/Unlock", etcd.UnlockRequest(key=etcd.LockResponse.FromString(lock[0].body).key), token=ann
@@ -234,7 +234,7 @@ def test_a_watch_ends_when_its_user_loses_the_permission(either):
     world.call(PUT, etcd.PutRequest(key=b"a", value=b"not sent yet"), token=root)
     revoke = etcd.AuthRoleRevokePermissionRequest(role="ab", key=b"a", range_end=b"c")
     world.call("/etcdserverpb.Auth/RoleRevokePermission", revoke, token=root)
-    world.group.decide()
+    world.engine.decide()
     world.call(PUT, etcd.PutRequest(key=b"a", value=b"secret"), token=root)
     world.call(PUT, etcd.PutRequest(key=b"k", value=b"still allowed"), token=root)
     world.settle()
@@ -315,7 +315,7 @@ def test_a_member_that_lags_lets_nobody_change_the_cluster(world):
         world.call("/etcdserverpb.Auth/AuthEnable", etcd.AuthEnableRequest())
         assert refused(world, path, ask) == EMPTY
         root = log_in(world, "root")
-    assert not world.group.changes and not world.member.query(ReadStatus()).alarms
+    assert not world.engine.changes and not world.member.query(ReadStatus()).alarms
 
 
 def test_a_lease_is_renewed_only_by_users_who_may_write_its_keys(world):
@@ -367,7 +367,7 @@ def test_the_servers_own_work_needs_no_permission(world):
     AutoCompaction(world.member, Retention(revisions=1)).start()
     LeaseExpiry(world.host, world.group, SECOND).start()
     for _ in range(70):
-        world.host.pass_time(SECOND)
+        world.clock.pass_time(SECOND)
         world.settle()
     found = world.decided(RANGE, etcd.RangeRequest(key=b"a"), token=log_in(world, "root"))
     assert not found.kvs and world.member.query(ReadStatus()).compact_revision == 1

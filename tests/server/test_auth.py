@@ -38,8 +38,8 @@ def outcome(world: World, path: str, ask, **metadata: str) -> tuple[int, str]:
     for _ in range(50):
         if outcomes:
             return outcomes[0].status, outcomes[0].message
-        world.group.decide()
-        world.host.pass_time(SECOND // 10)
+        world.engine.decide()
+        world.clock.pass_time(SECOND // 10)
         world.deliver()
     raise AssertionError(f"{path}: no answer")
 
@@ -47,7 +47,7 @@ def outcome(world: World, path: str, ask, **metadata: str) -> tuple[int, str]:
 def test_the_password_never_enters_the_log(world):
     enable(world)
     world.call(f"{AUTH}UserAdd", etcd.AuthUserAddRequest(name="joe", password="a-secret"), token=log_in(world, "root"))
-    [(request, _)] = world.group.proposed
+    [(request, _)] = world.engine.proposed
     assert b"joe" in request.payload and b"a-secret" not in request.payload
     assert bcrypt.checkpw(b"a-secret", decode_command(request.payload).command.password)
 
@@ -96,13 +96,13 @@ def test_a_login_is_repeated_if_users_change_meanwhile(world):
     """Otherwise a client could log in with a password that has just been changed."""
     root = enable(world)
     login = world.call(LOGIN, etcd.AuthenticateRequest(name="ann", password="p"))
-    world.group.decide()  # The read index: then the password is correct, and the token is proposed.
-    assert not login and len(world.group.proposed) == 1
-    token, world.group.proposed = world.group.proposed, []
+    world.engine.decide()  # The read index: then the password is correct, and the token is proposed.
+    assert not login and len(world.engine.proposed) == 1
+    token, world.engine.proposed = world.engine.proposed, []
     administer(world, "UserChangePassword", root, name="ann", password="new")
-    world.group.proposed = token
+    world.engine.proposed = token
     world.settle()
-    world.host.pass_time(SECOND)
+    world.clock.pass_time(SECOND)
     world.deliver()
     assert (login[0].status, login[0].message) == FAILED
 
@@ -113,11 +113,11 @@ def test_a_token_in_use_is_renewed_and_another_one_ends(world):
     used, unused = log_in(world, "ann"), log_in(world, "ann")
     LeaseExpiry(world.host, world.group, SECOND).start()
     renewals = 0
-    assert outcome(world, RANGE, GET, token=used)[0] == 0 and not world.host.soon, "it was just created"
+    assert outcome(world, RANGE, GET, token=used)[0] == 0 and not world.clock.soon, "it was just created"
     for _ in range(3 * tokens.ttl // (10 * SECOND)):
         assert outcome(world, RANGE, GET, token=used)[0] == 0
-        renewals += sum(isinstance(decode_command(each.payload), TokenRenew) for each, _ in world.group.proposed)
-        world.host.pass_time(10 * SECOND)
+        renewals += sum(isinstance(decode_command(each.payload), TokenRenew) for each, _ in world.engine.proposed)
+        world.clock.pass_time(10 * SECOND)
         world.settle()
     assert outcome(world, RANGE, GET, token=unused)[0] == Status.UNAUTHENTICATED
     assert outcome(world, RANGE, GET, token=used)[0] == 0
@@ -131,7 +131,7 @@ def test_a_token_lasts_for_its_ttl_after_each_use(world):
     tokens, token = world.member.access.tokens, log_in(world, "ann")
     for pause in (tokens.ttl // RENEWALS_PER_TTL - SECOND, tokens.ttl - SECOND):
         for _ in range(pause // SECOND):
-            world.host.pass_time(SECOND)
+            world.clock.pass_time(SECOND)
             world.settle()
         assert outcome(world, RANGE, GET, token=token)[0] == 0
 
@@ -164,10 +164,10 @@ def test_a_json_web_token_ends_although_no_entry_is_applied(world, tmp_path, mon
 def test_calls_wait_until_a_new_cluster_has_users(world):
     """The members of a new cluster first agree on their command version, which takes a moment."""
     waiting = world.call(f"{AUTH}UserAdd", etcd.AuthUserAddRequest(name="ann", password="p"))
-    world.host.pass_time(SECOND // 10)
-    assert not world.group.proposed
+    world.clock.pass_time(SECOND // 10)
+    assert not world.engine.proposed
     enable(world)
-    world.host.pass_time(SECOND // 10)
+    world.clock.pass_time(SECOND // 10)
     world.settle()
     assert waiting[0].message == "etcdserver: user name is empty", "authentication is enabled now"
 
@@ -177,8 +177,8 @@ def test_without_users_each_method_names_the_reason(world):
     for method, name in (("UserList", "AuthUserList"), ("AuthEnable", "AuthEnable")):
         outcomes = world.call(AUTH + method, getattr(etcd, f"{name}Request")())
         for _ in range(MAX_VERSION_CHECKS + 2):
-            world.host.pass_time(SECOND // 10)
-            world.group.decide()
+            world.clock.pass_time(SECOND // 10)
+            world.engine.decide()
         world.deliver()
         assert (outcomes[0].status, outcomes[0].message) == (unavailable.code, unavailable.message)
     status = world.decided(f"{AUTH}AuthStatus", etcd.AuthStatusRequest())

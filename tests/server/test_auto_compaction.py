@@ -8,7 +8,6 @@ from ostraka.database import commands as c
 from ostraka.errors import OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.server.process.config import Retention
 from ostraka.server.tasks.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
 
@@ -24,22 +23,24 @@ class Scene:
     def __init__(self, retention: Retention) -> None:
         self.world = World()
         self.host, self.group, self.member = self.world.host, self.world.group, self.world.member
-        self.member.state_size = lambda: 10
+        self.clock, self.engine = self.world.clock, self.world.engine
+        self.clock.timers.clear()  # Only those of the task remain.
+        self.world.state_size = 10
         self.member.disk_headroom = 90
         AutoCompaction(self.member, retention).start()
 
     def put(self, times: int = 1) -> None:
         for _ in range(times):
             self.group.propose(Request(c.encode(c.Put(b"k", b"v"))), lambda reply, error: None)
-        self.group.decide()
+        self.engine.decide()
 
     def wait(self, duration: int) -> None:
         """Let this time pass in steps of a minute, and decide all proposals."""
-        end = self.host.time + duration
-        while self.host.time < end:
-            self.host.pass_time(min(60 * SECOND, end - self.host.time))
-            while self.group.proposed:
-                self.group.decide()
+        end = self.clock.time + duration
+        while self.clock.time < end:
+            self.clock.pass_time(min(60 * SECOND, end - self.clock.time))
+            while self.engine.proposed:
+                self.engine.decide()
 
     @property
     def status(self) -> c.DatabaseStatus:
@@ -73,10 +74,10 @@ def test_the_given_number_of_revisions_is_kept() -> None:
 def test_the_removal_pauses_while_clients_write() -> None:
     scene = Scene(Retention(revisions=1))
     scene.put(5000)
-    scene.host.pass_time(REVISION_MODE_INTERVAL)
+    scene.clock.pass_time(REVISION_MODE_INTERVAL)
     scene.put()
-    scene.group.decide()
-    assert scene.status.is_sweeping and not scene.group.proposed
+    scene.engine.decide()
+    assert scene.status.is_sweeping and not scene.engine.proposed
     scene.wait(SECOND)
     assert not scene.status.is_sweeping
 
@@ -122,8 +123,8 @@ def test_a_follower_compacts_nothing_and_a_new_leader_continues_at_once() -> Non
 def test_a_lost_proposal_is_repeated() -> None:
     scene = Scene(Retention(revisions=1))
     scene.put(10)
-    scene.host.pass_time(REVISION_MODE_INTERVAL)
-    scene.group.refuse(OutcomeUnknown("lost"))
+    scene.clock.pass_time(REVISION_MODE_INTERVAL)
+    scene.engine.refuse(OutcomeUnknown("lost"))
     assert scene.status.compact_revision == -1
     scene.wait(REVISION_MODE_INTERVAL)
     assert scene.status.compact_revision == scene.status.revision - 1
@@ -134,29 +135,26 @@ def test_without_a_retention_time_nothing_is_compacted() -> None:
     scene.put(10)
     scene.wait(100 * HOUR)
     assert scene.status.compact_revision == -1
-    assert not scene.host.timers
+    assert not scene.clock.timers
 
 
 def test_a_tiny_retention_time_does_not_keep_the_server_busy() -> None:
     scene = Scene(Retention(age=1))
-    [timer] = scene.host.timers
-    assert timer.when >= scene.host.time + SECOND
+    [timer] = scene.clock.timers
+    assert timer.when >= scene.clock.time + SECOND
 
 
 @pytest.mark.parametrize("headroom", [90, 2])
-def test_the_history_of_sharded_keyspaces_is_compacted_by_the_same_rules(
-    headroom: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_history_of_sharded_keyspaces_is_compacted_by_the_same_rules(headroom: int) -> None:
     world = ShardedWorld()
     [orders] = world.open.values()
-    monkeypatch.setattr(OpenKeyspace, "is_leader", True)
-    world.member.state_size, world.member.disk_headroom = lambda: 10, headroom
+    world.state_size, world.member.disk_headroom = 10, headroom
     for number in range(30):
         world.local.run(world.local.coordinator.execute(c.Put(b"k", b"%d" % number)))
     last = world.local.run(world.local.coordinator.snapshot()).timestamp
     AutoCompaction(world.member, Retention(age=24 * HOUR, only_when_full=True)).start()
     for _ in range(25):
-        world.host.pass_time(HOUR)
+        world.clock.pass_time(HOUR)
         world.local.advance(SECOND)
     assert orders.compaction() == ((0, False) if headroom == 90 else (last, True))
     for _ in range(8):

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
+from functools import partial
 
 import pytest
 
 from ostraka import errors
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
-from ostraka.buckets.requests import Changed, Found, Session
+from ostraka.buckets.requests import Announce, Answer, Ask, Changed, Found, Session
 from ostraka.client.connections.outcomes import error_of
-from ostraka.database.commands import ClusterVersion, CreateBucket, InitialMembers, encode
+from ostraka.database.commands import ClusterVersion, CreateBucket, InitialMembers, SetSessionKey, encode
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.requests import Request
 from ostraka.server.services.buckets import MAX_STATE_WAIT, OPENING_PAUSE
 from ostraka.translation.buckets import Tokens
 from ostraka.transport.http2.errors import Status
 
-from .scripted import CLUSTER, ME, OTHER, REQUEST_TIMEOUT, World
+from .scripted import CLUSTER, ME, OTHER, REQUEST_TIMEOUT, URLS, World
 from .users import READ, READWRITE, enable, grant, log_in
 
 CREATE, CHANGE, GET, SCAN, LIST = (
@@ -31,21 +31,46 @@ ADD = etcd.BucketChangeRequest(
 DELETE = etcd.BucketChangeRequest(bucket="cart", key=b"k", operation=etcd.BucketOperation(delete=True))
 
 
+class BucketWorld(World):
+    """A member whose replica of the buckets answers when the test says so."""
+
+    def __init__(self):
+        super().__init__()
+        peers = tuple((node, (url,)) for node, url in URLS.items())
+        self.execute(InitialMembers(peers), ClusterVersion(11))
+        self.asked = []  # The requests to the replica, each with a function that answers it.
+        self._answers = []
+
+    def create(self, name):
+        self.execute(CreateBucket(name, CART.type, 2, 1, 1, 1, True, (ME, OTHER)), SetSessionKey(b"k" * 32))
+
+    def open_replica(self):
+        self.settle()
+        replica = self.node.buckets.driver.replica
+        replica.step, replica.has_seen = self._step, lambda session: session.seen[0][2][7] < 10
+
+    def deliver(self):
+        super().deliver()
+        if self.node.buckets.driver is not None:
+            self.clock.run()
+            super().deliver()
+
+    def _step(self, events, now):
+        self.asked += [(each.request, partial(self._answer, each.token)) for each in events if isinstance(each, Ask)]
+        answers, self._answers = self._answers, []
+        return answers
+
+    def _answer(self, token, reply, error):
+        self._answers.append(Answer(token, error or reply))
+        self.host.turns.schedule(self.node.buckets.driver)
+        self.clock.run()
+
+
 @pytest.fixture
 def world():
-    world = World()
-    peers = ((ME, ("http://127.0.0.1:1",)), (OTHER, ("http://127.0.0.1:2",)))
-    for command in (InitialMembers(peers), ClusterVersion(11)):
-        world.group.propose(Request(encode(command)), lambda reply, error: None)
-    world.group.decide()
-    world.asked = []
-    world.member.buckets = SimpleNamespace(
-        get={"cart": CART}.get,
-        ask=lambda request, done: world.asked.append((request, done)),
-        status=lambda: None,
-        session_key=b"k" * 32,
-        has_seen=lambda session: session.seen[0][2][7] < 10,
-    )
+    world = BucketWorld()
+    world.create("cart")
+    world.open_replica()
     return world
 
 
@@ -56,8 +81,8 @@ def end(world, path, request, **metadata):
     return outcomes[0].status, outcomes[0].message
 
 
-def test_pbft_refuses_buckets_with_the_reason(world):
-    world.group.byzantine = True
+def test_pbft_refuses_buckets_with_the_reason():
+    world = World(byzantine=True)
     status, text = end(world, CREATE, etcd.BucketCreateRequest(name="hits"))
     assert status == Status.UNIMPLEMENTED and "replicas trust each other, so one faulty member could change" in text
 
@@ -89,15 +114,15 @@ def test_a_member_that_is_cut_off_serves_the_buckets_that_it_knows(world):
     world.deliver()
     assert list(etcd.BucketChangeResponse.FromString(outcomes[0].body).value.elements) == [b"x"]
     outcomes = world.call(GET, etcd.BucketGetRequest(bucket="other", key=b"k"))
-    world.group.refuse(errors.NotLeader("no leader"))
-    world.host.turn()
+    world.engine.refuse(errors.NotLeader("no leader"))
+    world.clock.turn()
     world.deliver()
     assert outcomes[0].status == Status.UNAVAILABLE
     assert "knows no bucket 'other', and can't reach a majority of the members" in outcomes[0].message
 
 
 def test_the_list_is_the_newest_one_or_without_a_leader_the_last_one(world):
-    for settle in (world.group.decide, lambda: world.group.refuse(errors.NotLeader("no leader"))):
+    for settle in (world.engine.decide, lambda: world.engine.refuse(errors.NotLeader("no leader"))):
         outcomes = world.call(LIST, etcd.BucketListRequest())
         assert not outcomes
         settle()
@@ -150,14 +175,12 @@ def test_a_key_has_the_permissions_of_its_path(world):
 
 def test_a_deletion_is_acknowledged_when_the_other_members_know_it(world):
     world.group.propose(Request(encode(CreateBucket("new", CART.type, 2, 1, 1, 1, True, (ME, OTHER)))), print)
-    world.group.decide()
-    announced = []
-    world.member.buckets.announce_deletion = lambda *arguments: announced.append(arguments)
+    world.engine.decide()
     outcomes = world.call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name="new"))
     world.settle()
-    [([before], then)] = announced
-    assert before.name == "new" and not outcomes
-    then()
+    [(announcement, answer)] = world.asked
+    assert announcement == Announce(2) and not outcomes
+    answer(None, None)
     world.deliver()
     assert outcomes[0].status == Status.OK
 
@@ -166,7 +189,7 @@ def test_users_list_only_buckets_of_which_they_may_read_a_key(world):
     for name in ("car", "cart", "cart-2"):
         command = CreateBucket(name, CART.type, 2, 1, 1, 1, True, (ME, OTHER))
         world.group.propose(Request(encode(command)), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
     root = enable(world)
     ann = log_in(world, "ann")
 
@@ -213,7 +236,7 @@ def test_odd_numbers_and_tokens_are_refused_or_fit_into_a_frame(world, fields):
 
 def test_a_domain_and_a_name_have_a_limited_length(world):
     world.group.propose(Request(encode(CreateBucket("new", CART.type, 2, 1, 1, 1, True, (ME, OTHER)))), print)
-    world.group.decide()
+    world.engine.decide()
     request = etcd.BucketChangeRingRequest(member=ME, domain="x" * 100_000)
     assert end(world, "/ostraka.v1.Buckets/ChangeRing", request)[0] == Status.INVALID_ARGUMENT
     assert end(world, CREATE, etcd.BucketCreateRequest(name="x" * 100_000))[0] == Status.INVALID_ARGUMENT
@@ -265,33 +288,39 @@ def test_a_member_that_is_cut_off_uses_the_last_permissions(world):
     world.call(CHANGE, ADD, token=ann)
     assert len(world.asked) == 1
     outcomes = world.call(GET, etcd.BucketGetRequest(bucket="other", key=b"k"), token=ann)
-    world.group.refuse(errors.NotLeader("no leader"))
+    world.engine.refuse(errors.NotLeader("no leader"))
     world.deliver()
     assert [each.status for each in outcomes] == [Status.PERMISSION_DENIED]
     outcomes = world.call(GET, etcd.BucketGetRequest(bucket="other", key=b"k"), token=ann)
-    world.host.pass_time(MAX_STATE_WAIT)  # The group has no answer yet.
+    world.clock.pass_time(MAX_STATE_WAIT)  # The group has no answer yet.
     world.deliver()
     assert [each.status for each in outcomes] == [Status.PERMISSION_DENIED], "the client should not wait any longer"
 
 
-def test_a_call_waits_while_the_member_opens_its_first_bucket(world):
-    world.group.propose(
-        Request(encode(CreateBucket("new", CART.type, 2, 1, 1, 1, True, (ME, OTHER)))), lambda reply, error: None
-    )
-    world.group.decide()
+def test_a_call_waits_while_the_member_opens_its_first_bucket():
+    world, flushes = BucketWorld(), []
+    world.store.flush = flushes.append
+    world.create("new")
     outcomes = world.call(GET, etcd.BucketGetRequest(bucket="new", key=b"k"))
     world.settle()
     assert not outcomes and not world.asked
-    world.member.buckets.get = {"new": CART}.get
-    world.host.pass_time(OPENING_PAUSE)
+    flushes[0](None)
+    world.open_replica()
+    world.clock.pass_time(OPENING_PAUSE)
+    world.deliver()
     assert len(world.asked) == 1
 
 
 @pytest.mark.parametrize("meanwhile", [enable, lambda world: world.server.lost("the client is gone")])
-def test_a_change_that_has_waited_for_its_bucket_needs_a_permitted_caller(world, meanwhile):
-    world.member.buckets.get = {}.get
+def test_a_change_that_has_waited_for_its_bucket_needs_a_permitted_caller(meanwhile):
+    world, flushes = BucketWorld(), []
+    world.store.flush = flushes.append
+    world.create("cart")
+    world.settle()
     world.call(CHANGE, ADD)
-    world.member.buckets.get = {"cart": CART}.get
     meanwhile(world)
+    flushes[0](None)
+    world.open_replica()
+    world.clock.pass_time(OPENING_PAUSE)
     world.settle()
     assert not world.asked and not world.member.pending_calls

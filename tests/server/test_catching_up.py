@@ -31,7 +31,7 @@ def world():
 
 
 def wait(world, duration=SECOND):
-    world.host.pass_time(duration)
+    world.clock.pass_time(duration)
     world.settle()
 
 
@@ -149,7 +149,7 @@ def test_waiting_calls_end_if_their_keyspace_was_deleted_while_the_member_was_do
     cluster.wait(2)
     cluster.start(3, node.disk.files, node.store)
     served = Served(cluster, 3)
-    served.node.default.catch_up()  # A server requests this read index at its start.
+    served.group.catch_up()  # A server requests this read index at its start.
     assert served.node.keyspaces.get("orders")
     outcomes, watch = served.call(RANGE, GET, **ORDERS), served.stream(WATCH, CREATE, **ORDERS)
     cluster.until(lambda: served.deliver() or (outcomes and watch.outcome), seconds=10)

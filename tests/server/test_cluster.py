@@ -41,18 +41,16 @@ NEW = etcd.MemberAddRequest(peerURLs=["http://127.0.0.1:9"])
 LEARNER = etcd.MemberAddRequest(peerURLs=["http://127.0.0.1:9"], isLearner=True)
 
 
-def cluster_of(*voters: int, learners: tuple[int, ...] = (), unstarted: tuple[int, ...] = ()) -> World:
+def cluster_of(*voters: int, learners: tuple[int, ...] = (), unstarted: tuple[int, ...] = (), **options) -> World:
     """A cluster with these members. All have registered their URLs, and all but `unstarted` their names."""
-    world = World()
+    world = World(Members(voters, learners), **options)
     group = world.group
-    group.meta = group.meta.__class__(0, 0, 0, Members(voters, learners))
     group.propose(Request(encode(InitialMembers(tuple((node, URLS[node]) for node in (*voters, *learners))))), ignore)
     for node in (*voters, *learners):
         if node not in unstarted:
             info = MemberInfo(node, f"n{node:x}", URLS[node], (f"http://client:{node}",))
             group.propose(Request(encode(Publish(info, node))), ignore)
-    group.decide()
-    world.host.connected = {*voters, *learners} - {ME}
+    group.engine.decide()
     return world
 
 
@@ -87,11 +85,11 @@ NOT_READY = precondition("can only promote a learner member which is in sync wit
 def test_an_added_member_is_registered_before_it_becomes_a_learner():
     world = cluster_of(ME, OTHER)
     outcomes = world.call(ADD, NEW)
-    world.group.decide()  # The request has read the present members.
-    assert world.group.proposed and not world.group.changes, "the URL is registered first"
-    world.group.decide()
+    world.engine.decide()  # The request has read the present members.
+    assert world.engine.proposed and not world.engine.changes, "the URL is registered first"
+    world.engine.decide()
     assert not outcomes and world.group.meta.members.learners, "the configuration changes second"
-    world.group.decide()  # The request reads the members again.
+    world.engine.decide()  # The request reads the members again.
     world.deliver()
     reply = etcd.MemberAddResponse.FromString(outcomes[0].body)
     assert list(reply.member.peerURLs) == ["http://127.0.0.1:9"] and not reply.member.isLearner
@@ -191,7 +189,7 @@ def test_several_learners_are_allowed_if_configured():
 
 def test_only_voters_that_the_quorum_does_not_need_are_removed():
     world = cluster_of(ME, OTHER, THIRD)
-    world.host.connected = {OTHER}
+    world.host.connected.intersection_update({OTHER})
     for needed in (ME, OTHER):
         assert ends(world, REMOVE, etcd.MemberRemoveRequest(ID=needed)) == (
             Status.UNAVAILABLE,
@@ -203,13 +201,13 @@ def test_only_voters_that_the_quorum_does_not_need_are_removed():
 def test_a_learner_is_promoted_when_the_leader_finds_it_in_sync():
     world = cluster_of(ME, learners=(OTHER,))
     outcomes = world.call(PROMOTE, etcd.MemberPromoteRequest(ID=OTHER))
-    world.group.decide()
-    [(target, done, base)] = world.group.changes
+    world.engine.decide()
+    [(target, done, base)] = world.engine.changes
     assert (target, base) == (Members((ME, OTHER)), Members((ME,), (OTHER,)))
     done(NotCaughtUp("it lags"))
     world.deliver()
     assert (outcomes[0].status, outcomes[0].message) == NOT_READY
-    world.group.changes.clear()
+    world.engine.changes.clear()
     assert [each.isLearner for each in ends(world, PROMOTE, etcd.MemberPromoteRequest(ID=OTHER)).members] == [
         False,
         False,
@@ -227,8 +225,8 @@ def test_concurrent_changes_are_made_one_after_the_other():
     first, second = world.call(ADD, NEW), world.call(REMOVE, etcd.MemberRemoveRequest(ID=OTHER))
     same = world.call(ADD, NEW)
     for _ in range(20):
-        world.group.decide()
-        world.host.ring()
+        world.engine.decide()
+        world.clock.ring()
         world.deliver()
     assert first[0].status == second[0].status == 0
     assert (same[0].status, same[0].message) == precondition("Peer URLs already exists")
@@ -243,17 +241,17 @@ def test_a_change_with_an_unknown_outcome_is_checked_and_retried(error):
     """The removal was committed, but the answer got lost. It is then recognized, and not repeated."""
     world = cluster_of(ME, OTHER)
     outcomes = world.call(REMOVE, etcd.MemberRemoveRequest(ID=OTHER))
-    world.group.decide()
-    [(target, done, _)] = world.group.changes
-    world.group.changes.clear()
+    world.engine.decide()
+    [(target, done, _)] = world.engine.changes
+    world.engine.changes.clear()
     if isinstance(error, OutcomeUnknown):
-        world.group.configure(target)
+        world.engine.configure(target)
     done(error)
     world.deliver()
     assert not outcomes
-    world.host.ring()
+    world.clock.ring()
     for _ in range(3):  # Read, change, and read again.
-        world.group.decide()
+        world.engine.decide()
     world.deliver()
     assert outcomes[0].status == 0 and world.group.meta.members == Members((ME,))
 
@@ -261,7 +259,7 @@ def test_a_change_with_an_unknown_outcome_is_checked_and_retried(error):
 def test_without_a_leader_a_change_is_refused():
     world = cluster_of(ME, OTHER)
     outcomes = world.call(ADD, NEW)
-    world.group.refuse(NotLeader("nobody"))
+    world.engine.refuse(NotLeader("nobody"))
     world.deliver()
     assert (outcomes[0].status, outcomes[0].message) == (Status.UNAVAILABLE, "etcdserver: no leader")
 
@@ -269,21 +267,21 @@ def test_without_a_leader_a_change_is_refused():
 def test_a_change_stops_when_its_caller_times_out():
     world = cluster_of(ME, OTHER)
     outcomes = world.call(ADD, NEW)
-    world.group.decide()
+    world.engine.decide()
     world.member.expire_calls(REQUEST_TIMEOUT)
     world.deliver()
     assert outcomes[0].status == Status.UNAVAILABLE
-    world.group.decide()  # The URL is registered, which does no harm.
-    world.group.decide()
-    assert world.group.proposed == world.group.reads == []
+    world.engine.decide()  # The URL is registered, which does no harm.
+    world.engine.decide()
+    assert world.engine.proposed == world.engine.reads == []
 
 
 @pytest.mark.parametrize(("node", "status"), [(ME, 0), (OTHER, Status.UNAVAILABLE)])
 def test_a_removed_member_can_only_confirm_its_own_removal(node, status):
     world = cluster_of(ME, OTHER, THIRD)
     outcomes = world.call(REMOVE, etcd.MemberRemoveRequest(ID=node))
-    world.group.decide()
-    [(_, done, _)] = world.group.changes
+    world.engine.decide()
+    [(_, done, _)] = world.engine.changes
     world.host.failed = Removed("gone")
     done(OutcomeUnknown("this node ended"))
     world.deliver()
@@ -313,7 +311,7 @@ def test_only_the_leader_transfers_leadership_and_only_to_voters():
         refusal = world.refused(MOVE, etcd.MoveLeaderRequest(targetID=target))
         assert refusal == precondition("bad leader transferee")
     outcomes = world.call(MOVE, etcd.MoveLeaderRequest(targetID=OTHER))
-    [(to, done)] = world.group.transfers
+    [(to, done)] = world.engine.transfers
     assert to == OTHER and not outcomes
     done(None)
     world.deliver()
@@ -332,7 +330,7 @@ def test_only_the_leader_transfers_leadership_and_only_to_voters():
 def test_a_failed_transfer_reports_the_reason(error, expected):
     world = cluster_of(ME, OTHER)
     outcomes = world.call(MOVE, etcd.MoveLeaderRequest(targetID=OTHER))
-    world.group.transfers[0][1](error)
+    world.engine.transfers[0][1](error)
     world.deliver()
     assert (outcomes[0].status, outcomes[0].message) == expected
 
@@ -342,25 +340,25 @@ def test_a_transfer_is_retried_while_its_caller_waits(error):
     world = cluster_of(ME, OTHER)
     outcomes = world.call(MOVE, etcd.MoveLeaderRequest(targetID=OTHER))
     for _ in range(2):
-        world.group.transfers.pop()[1](error)
-        assert not world.group.transfers and not outcomes
-        world.host.ring()
+        world.engine.transfers.pop()[1](error)
+        assert not world.engine.transfers and not outcomes
+        world.clock.ring()
     world.member.expire_calls(REQUEST_TIMEOUT)
     world.deliver()
     too_long = (Status.UNAVAILABLE, "etcdserver: request timed out, leader transfer took too long")
     assert (outcomes[0].status, outcomes[0].message) == too_long
-    world.group.transfers.pop()[1](error)
-    world.host.ring()
-    assert not world.group.transfers
+    world.engine.transfers.pop()[1](error)
+    world.clock.ring()
+    assert not world.engine.transfers
 
 
 def test_a_transfer_whose_answer_got_lost_succeeds():
     for leader, status in ((OTHER, 0), (THIRD, Status.UNAVAILABLE)):
         world = cluster_of(ME, OTHER, THIRD)
         outcomes = world.call(MOVE, etcd.MoveLeaderRequest(targetID=OTHER))
-        world.group.transfers[0][1](OutcomeUnknown("?"))
+        world.engine.transfers[0][1](OutcomeUnknown("?"))
         world.group.leader, world.group.role = leader, "follower"
-        world.host.ring()
+        world.clock.ring()
         world.deliver()
         assert outcomes[0].status == status
 
@@ -396,7 +394,7 @@ def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog,
     monkeypatch.setattr(world.host.store, "use_newest_format", fail)
     lifecycle = roster(world, ME)
     lifecycle.start()
-    world.group.proposed[0][1](None, OutcomeUnknown("?"))
+    world.engine.proposed[0][1](None, OutcomeUnknown("?"))
     lifecycle.announce_version()
     assert len(attempts) >= 2
     (warning,) = caplog.messages
@@ -406,13 +404,13 @@ def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog,
 def test_initial_members_register_their_urls_until_it_is_committed():
     world = World()
     roster(world, ME, OTHER).start()
-    [(_, answer)] = world.group.proposed
-    world.host.ring()
-    assert len(world.group.proposed) == 1, "only one proposal at a time"
-    world.group.proposed.clear()
+    [(_, answer)] = world.engine.proposed
+    world.clock.ring()
+    assert len(world.engine.proposed) == 1, "only one proposal at a time"
+    world.engine.proposed.clear()
     answer(None, OutcomeUnknown("?"))
-    world.host.ring()
-    world.group.decide()
+    world.clock.ring()
+    world.engine.decide()
     assert listed(world) == [(ME, *URLS[ME], False), (OTHER, *URLS[OTHER], False)]
     assert world.host.links.directory.address_of(OTHER) == URLS[OTHER][0]
 
@@ -420,15 +418,15 @@ def test_initial_members_register_their_urls_until_it_is_committed():
 def test_each_member_publishes_its_name_until_it_is_committed():
     world = cluster_of(ME, OTHER, unstarted=(ME,))
     roster(world, ME, OTHER).start()
-    [(_, answer)] = world.group.proposed
-    world.group.proposed.clear()
+    [(_, answer)] = world.engine.proposed
+    world.engine.proposed.clear()
     answer(None, NotLeader("nobody"))
     assert world.said == []
-    world.host.ring()
-    world.group.decide()
+    world.clock.ring()
+    world.engine.decide()
     assert world.said == [None] and listed(world)[0][0] == ME
-    world.host.ring()
-    assert world.group.proposed == []
+    world.clock.ring()
+    assert world.engine.proposed == []
 
 
 def test_a_disk_is_checked_with_a_linearizable_read():
@@ -439,11 +437,11 @@ def test_a_disk_is_checked_with_a_linearizable_read():
     assert found == [], "the check waits for a linearizable read"
     world.host.links.directory.check_disk(THIRD, 5, found.append)
     world.host.links.directory.check_disk(OTHER, OTHER, found.append)
-    world.group.decide()
+    world.engine.decide()
     refusal, *others = found
     assert "comes with disk 5" in refusal and others == ["", ""]
     world.host.links.directory.check_disk(THIRD, 5, found.append)
-    world.group.refuse(NotLeader("nobody"))
+    world.engine.refuse(NotLeader("nobody"))
     assert len(found) == 3, "a member that can't read does not answer"
 
 
@@ -452,7 +450,7 @@ def test_a_refused_member_is_told_the_reason():
     its = roster(world, ME, OTHER)
     world.group.propose(Request(encode(Publish(MemberInfo(ME, "other", (), ()), 1))), lambda reply, error: None)
     its.start()
-    world.group.decide()
+    world.engine.decide()
     assert [refused.message[:40] for refused in world.said] == ["ostraka: another disk is registered for "]
 
 
@@ -460,11 +458,11 @@ def test_a_member_removed_before_it_registered_stops():
     world = cluster_of(ME, OTHER, unstarted=(ME,))
     its = roster(world, ME, OTHER)
     its.start()
-    world.group.configure(Members((OTHER,)))
+    world.engine.configure(Members((OTHER,)))
     world.group.role = "follower"
-    world.group.decide()
-    world.host.turn()
-    assert world.host.told_removed and world.said == []
+    world.engine.decide()
+    world.clock.turn()
+    assert isinstance(world.host.failed, Removed) and world.said == []
 
 
 def test_an_added_voter_is_promoted_once_it_has_caught_up():
@@ -472,50 +470,50 @@ def test_an_added_voter_is_promoted_once_it_has_caught_up():
     added = ends(world, ADD, NEW).member.ID
     its = roster(world, ME, OTHER)
     its.start()
-    assert world.group.changes == [], "the new member has not been started"
+    assert world.engine.changes == [], "the new member has not been started"
     world.group.propose(Request(encode(Publish(MemberInfo(added, "new", (), ()), 5))), ignore)
-    world.group.decide()
+    world.engine.decide()
     world.group.role = "follower"
-    world.host.ring()
-    assert world.group.changes == [], "only the leader promotes"
+    world.clock.ring()
+    assert world.engine.changes == [], "only the leader promotes"
     world.group.role = "leader"
-    world.host.ring()
-    [(_, done, _)] = world.group.changes
-    world.group.changes.clear()
+    world.clock.ring()
+    [(_, done, _)] = world.engine.changes
+    world.engine.changes.clear()
     done(NotCaughtUp("it lags"))
-    world.host.ring()
-    world.group.decide()
+    world.clock.ring()
+    world.engine.decide()
     assert world.group.meta.members == Members(tuple(sorted((ME, OTHER, added))))
-    world.host.ring()
-    assert world.group.changes == []
+    world.clock.ring()
+    assert world.engine.changes == []
 
 
 def test_a_learner_is_not_promoted_without_a_request():
     world = cluster_of(ME, OTHER)
     added = ends(world, ADD, LEARNER).member.ID
     world.group.propose(Request(encode(Publish(MemberInfo(added, "new", (), ()), 5))), ignore)
-    world.group.decide()
+    world.engine.decide()
     roster(world, ME, OTHER).start()
-    assert world.group.changes == []
+    assert world.engine.changes == []
 
 
 def test_a_removed_leader_hands_over_before_it_stops():
     world = cluster_of(ME, OTHER)
     roster(world, ME, OTHER).start()
-    world.group.configure(Members((OTHER,)))
-    world.host.turn()
-    assert not world.host.told_removed
+    world.engine.configure(Members((OTHER,)))
+    world.clock.turn()
+    assert not isinstance(world.host.failed, Removed)
     world.group.role = "follower"
-    world.host.ring()
-    assert world.host.told_removed
+    world.clock.ring()
+    assert isinstance(world.host.failed, Removed)
 
 
 def test_a_new_member_that_replays_old_entries_does_not_stop():
     world = World()
     roster(world).start()
-    world.group.configure(Members((OTHER,)))
-    world.host.ring()
-    assert not world.host.told_removed
+    world.engine.configure(Members((OTHER,)))
+    world.clock.ring()
+    assert not isinstance(world.host.failed, Removed)
 
 
 def test_registered_peer_urls_replace_the_initial_ones():
@@ -533,11 +531,7 @@ def test_registered_peer_urls_replace_the_initial_ones():
 
 
 def lying(*voters: int, **others: Any) -> World:
-    world = cluster_of(*voters, **others)
-    world.group.byzantine = True
-    keys = tuple((node, bytes([node % 256]) * 32) for node in voters)
-    world.group.meta = world.group.meta.__class__(0, world.group.applied, 0, Members(voters, keys=keys))
-    return world
+    return cluster_of(*voters, **others, byzantine=True)
 
 
 FOUR = (ME, OTHER, THIRD, 0xD4)
@@ -547,22 +541,22 @@ SIGNER = {"ostraka-key": bytes(range(32)).hex()}
 def test_a_pbft_change_asked_of_one_member_needs_further_members():
     world = lying(*FOUR)
     outcomes = world.call(ADD, NEW, **SIGNER)
-    world.group.decide()
-    [_] = world.group.proposed
-    proposed, world.group.proposed = world.group.proposed, []
+    world.engine.decide()
+    [_] = world.engine.proposed
+    proposed, world.engine.proposed = world.engine.proposed, []
     proposed[0][1](encode(Done()), None)
-    [(target, _, _)] = world.group.changes
+    [(target, _, _)] = world.engine.changes
     [added] = target.learners
     assert dict(target.keys)[added] == bytes(range(32))
-    world.host.pass_time(REQUEST_TIMEOUT // 2)
+    world.clock.pass_time(REQUEST_TIMEOUT // 2)
     world.deliver()
     assert (outcomes[0].status, outcomes[0].message) == ASK_ANOTHER_MEMBER
 
 
 def test_a_removal_that_is_already_done_succeeds():
     world = lying(*FOUR)
-    world.group.configure(Members((*FOUR, 0xE5), keys=world.group.members.keys))
-    world.group.configure(Members(FOUR, keys=world.group.members.keys))
+    world.engine.configure(Members((*FOUR, 0xE5), keys=world.group.meta.members.keys))
+    world.engine.configure(Members(FOUR, keys=world.group.meta.members.keys))
     assert len(ends(world, REMOVE, etcd.MemberRemoveRequest(ID=0xE5)).members) == 4
     assert ends(world, REMOVE, etcd.MemberRemoveRequest(ID=7)) == NOT_FOUND
 
@@ -571,7 +565,7 @@ def test_pbft_changes_need_four_voters_and_a_new_key():
     world = lying(*FOUR)
     assert ends(world, REMOVE, etcd.MemberRemoveRequest(ID=ME)) == TOO_FEW_VOTERS
     assert ends(world, ADD, NEW) == NO_KEY
-    [_, (_, another), *_] = world.group.members.keys
+    [_, (_, another), *_] = world.group.meta.members.keys
     assert world.refused(ADD, NEW, **{"ostraka-key": another.hex()}) == KEY_TAKEN
     assert world.refused(MOVE, etcd.MoveLeaderRequest(targetID=OTHER)) == NO_CHOICE
 
@@ -583,4 +577,4 @@ def test_an_initial_pbft_member_that_was_removed_before_it_registered_ends():
     assert not was_removed(world.host, world.group, 7), "it may be a member that this one does not know yet"
     world.group.role = "follower"
     roster(world, *FOUR).start()
-    assert world.host.told_removed
+    assert isinstance(world.host.failed, Removed)

@@ -12,16 +12,12 @@ from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.database import commands as c
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.server.rpc.member import Member
-from ostraka.server.services.router import router_of
 from ostraka.sharding.permissions import close
 from ostraka.sharding.steps import Pause
-from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import ServerConnection
 from tests.node.small_cluster import Cluster
 
-from .scripted import World
+from .scripted import Caller
 from .sharded import ORDERS
 from .test_sharded_keyspaces import COMMIT, CREATE, GET, PUT, RANGE, REQUEST_ID, SET, WATCH
 
@@ -31,16 +27,12 @@ FORCED = etcd.KeyspaceDeleteRequest(name="orders", force=True)
 NEW = etcd.KeyspaceCreateRequest(name="orders", sharded=True, splits=[b"m"])
 
 
-class Served(World):
+class Served(Caller):
     """The services of a node of a cluster, and a client."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
-        self.cluster, self.node, self.now = cluster, cluster.nodes[number], 0
-        limits = {"request_timeout": 7 * SECOND, "leader_timeout": SECOND, "max_request_bytes": 1 << 20}
-        self.member = Member(self.node.host, self.node.default, {}, **limits, max_txn_ops=128, state_size=lambda: 0)
-        self.member.keyspaces = self.node.keyspaces
-        self.server = ServerConnection(router_of(self.member), lambda: None, 0)
-        self.client = ClientConnection("test", lambda: None, 0)
+        super().__init__(cluster.nodes[number].server)
+        self.cluster = cluster
 
     def end(self, path: str, request: Any) -> Any:
         """The reply to a call in the keyspace `orders`, or its status."""
@@ -92,7 +84,7 @@ def test_a_put_after_a_deletion_and_a_creation_goes_to_the_new_keyspace(version)
 def test_a_member_that_has_not_applied_the_deletion_answers_no_call(cluster):
     leader = cluster.leader(DEFAULT_GROUP)
     lagging = Served(cluster, leader.number % 3 + 1)
-    lagging.node.default.received = lambda sender, message: None
+    lagging.host.network.deaf_groups.add(DEFAULT_GROUP)
     for node in cluster.nodes.values():
         hold_flushes(node)
     replace_keyspace(Served(cluster, leader.number))
@@ -104,7 +96,7 @@ def test_a_member_that_has_not_applied_the_deletion_answers_no_call(cluster):
 def test_a_forced_deletion_closes_a_ledger_that_has_its_quorum(cluster):
     leader = cluster.leader(DEFAULT_GROUP)
     lagging = Served(cluster, leader.number % 3 + 1)
-    lagging.node.default.received = lambda sender, message: None
+    lagging.host.network.deaf_groups.add(DEFAULT_GROUP)
     for node in cluster.nodes.values():
         hold_flushes(node)
     assert Served(cluster, leader.number).end(DELETE, FORCED).HasField("header")

@@ -29,12 +29,12 @@ class Scene:
     """A member on a disk with this much free space."""
 
     def __init__(self, free: int = 1 << 40, quota: int = 0) -> None:
-        self.world = World()
+        self.world = World(quota=quota)
         self.free = free
         self.used = 0
         self.has_reserve = False
-        self.world.member.quota = quota
-        self.world.member.size_in_use = lambda: self.used
+        self.world.store.live_size = lambda prefix: self.used
+        self.world.clock.timers.clear()  # Only those of the task remain.
         DiskSpaceMonitor(self.world.member, lambda: self.free, self).start()
         self.settle()
 
@@ -48,14 +48,14 @@ class Scene:
         self.has_reserve = False
 
     def settle(self) -> None:
-        self.world.group.decide()
-        self.world.host.pass_time(SECOND)
+        self.world.engine.decide()
+        self.world.clock.pass_time(SECOND)
 
     def cleared(self, disarm: Any) -> list[Any]:
         """The alarms that this request clears."""
         outcomes = self.world.call(ALARM, disarm)
         for _ in range(2):  # First the read index for its permission, and then its proposal.
-            self.world.group.decide()
+            self.world.engine.decide()
         self.world.deliver()
         return list(etcd.AlarmResponse.FromString(outcomes[0].body).alarms)
 
@@ -73,11 +73,11 @@ def test_a_full_disk_sets_an_alarm_until_space_is_free_again():
     scene.settle()
     assert scene.alarms == [ME]
     assert f"memberID:{ME} alarm:NOSPACE " in world.decided(STATUS, b"").errors
-    before = len(world.group.proposed)
+    before = len(world.engine.proposed)
     assert world.refused(PUT, SET) == NO_SPACE
     txn = etcd.TxnRequest(success=[etcd.RequestOp(request_put=SET)])
     assert world.refused(TXN, txn) == NO_SPACE
-    assert len(world.group.proposed) == before, "refused requests are not logged"
+    assert len(world.engine.proposed) == before, "refused requests are not logged"
     assert world.refused(GRANT, etcd.LeaseGrantRequest(TTL=60)) == NO_SPACE
     world.decided(DELETE, etcd.DeleteRangeRequest(key=b"k"))
     scene.free = RECOVERED_FREE_BYTES - 1
@@ -97,15 +97,15 @@ def test_a_fast_client_can_not_fill_the_disk_between_two_checks():
     while scene.world.member.full_members == ():
         assert written < MIN_FREE_BYTES // 4
         scene.world.decided(PUT, etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
-        scene.world.host.turn()  # No time passes.
+        scene.world.clock.turn()  # No time passes.
         written += 1 << 20
     assert scene.world.refused(PUT, SET) == NO_SPACE, "this member refuses puts before the alarm is in the log"
 
 
 def test_a_lost_alarm_is_raised_again():
     scene = Scene(free=0)
-    scene.world.group.refuse(OutcomeUnknown("lost"))
-    scene.world.host.pass_time(SECOND)
+    scene.world.engine.refuse(OutcomeUnknown("lost"))
+    scene.world.clock.pass_time(SECOND)
     scene.settle()
     assert scene.alarms == [ME] and not scene.has_reserve
 
@@ -127,7 +127,7 @@ def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():
     scene.settle()
     assert scene.world.refused(PUT, etcd.PutRequest(key=b"k", value=bytes(600))) == NO_SPACE
     scene.settle()
-    scene.world.host.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
+    scene.world.clock.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
     for used, alarms in ((500, [ME]), (400, [])):
         scene.used = used
         scene.settle()
@@ -145,7 +145,7 @@ def test_the_alarm_outlasts_a_flush_that_merges_overwritten_rows(used):
     scene.settle()
     scene.settle()
     assert scene.alarms == [ME] and scene.world.refused(PUT, SET) == NO_SPACE
-    scene.world.host.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
+    scene.world.clock.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
     scene.settle()
     assert scene.alarms == []
 
@@ -157,11 +157,11 @@ def test_only_unanswered_requests_count_beside_the_data():
     failing = etcd.TxnRequest(compare=[etcd.Compare(key=b"k", version=1)], success=[etcd.RequestOp(request_put=put)])
     for _ in range(5):
         calls = [world.call(TXN, failing), world.call(TXN, failing)]
-        world.group.decide()
+        world.engine.decide()
         world.deliver()
         assert [outcomes[0].status for outcomes in calls] == [0, 0]
     assert [world.call(PUT, put) for _ in range(3)] == [[], [], []]
-    world.host.pass_time(SECOND)
+    world.clock.pass_time(SECOND)
     assert world.refused(PUT, put) == NO_SPACE
 
 
@@ -174,8 +174,8 @@ def test_writes_that_were_not_counted_here_raise_the_alarm_before_the_next_regul
     scene.settle()
     scene.used = 50_001
     world.group.propose(Request(encode(put)), lambda reply, error: None)
-    world.group.decide()
-    world.host.turn()
+    world.engine.decide()
+    world.clock.turn()
     assert scene.alarms == [ME]
 
 
@@ -211,7 +211,7 @@ def test_a_quota_acts_like_a_smaller_disk(caplog):
         scene.settle()
     assert scene.alarms == [ME] and "--quota-backend-bytes is 1000" in caplog.text
     scene.used = 950
-    scene.world.host.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
+    scene.world.clock.pass_time(disk_space.MIN_QUOTA_ALARM_TIME)
     scene.settle()
     scene.settle()
     assert scene.alarms == [ME]
@@ -274,7 +274,7 @@ def test_the_checks_end_with_the_host():
     scene = Scene()
     scene.world.host.stopped = True
     scene.settle()
-    assert not scene.world.host.timers
+    assert not scene.world.clock.timers
 
 
 def test_the_reported_quota_is_the_space_that_data_can_use():

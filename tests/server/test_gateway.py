@@ -77,7 +77,7 @@ class Http:
         world = self.port.world
         asked = asyncio.ensure_future(self.answer())
         while not asked.done():
-            world.group.decide()
+            world.engine.decide()
             await asyncio.sleep(0)
         return await asked
 
@@ -239,7 +239,7 @@ async def test_a_long_reply_is_sent_in_pieces():
         client.begin("/v3/kv/range?utf8=1", '{"key": "k", "range_end": "l"}')
         asked = asyncio.ensure_future(client.answer())
         while not asked.done():
-            port.world.group.decide()
+            port.world.engine.decide()
             await asyncio.sleep(0)
         status, text = await asked
         assert status == 200 and [len(kv["value"]) for kv in json.loads(text)["kvs"]] == [300_000] * 4
@@ -300,7 +300,7 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
         for client in clients[:2]:
             client.begin("/v3/kv/put", body)
         await port.until(lambda: port.world.member.large_requests.must_wait(NotRead()))
-        assert len(port.world.group.proposed) == 1
+        assert len(port.world.engine.proposed) == 1
         clients[2].begin("/v3/kv/put", None)
         for part in (body[:20_000], body[20_000:], ""):
             clients[2].chunk(part)
@@ -308,7 +308,7 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
         assert port.listener.http1._gateway.body_bytes == 20_000
         answers = asyncio.gather(*[client.answer() for client in clients])
         while not answers.done():
-            port.world.group.decide()
+            port.world.engine.decide()
             await asyncio.sleep(0)
         assert [status for status, _ in answers.result()] == [200, 200, 200]
 
@@ -330,7 +330,7 @@ async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large
         grpc = await port.grpc()
         answered = asyncio.create_task(grpc.answered(grpc.send(PUT, LARGE_PUT)))
         while not answered.done():
-            port.world.group.decide()
+            port.world.engine.decide()
             await asyncio.sleep(0.01)  # Meanwhile, each client of the gateway sends its next request.
         for task in putting:
             task.cancel()
@@ -354,7 +354,7 @@ async def test_a_member_without_state_reports_it():
 @in_loop
 async def test_a_learner_refuses_requests_like_etcds():
     async with a_port() as port:
-        port.world.group.members = Members((OTHER,), (ME,))
+        port.world.engine.assume(Members((OTHER,), (ME,)))
         client = await http(port)
         said = "etcdserver: rpc not supported for learner"
         for path in ("/v3/kv/put", "/v3/kv/range", "/v3/maintenance/alarm", "/v3/cluster/member/list"):
@@ -369,8 +369,8 @@ async def test_without_a_leader_the_error_is_etcds():
     async with a_port() as port:
         client = await http(port)
         client.begin("/v3/kv/put", '{"key":"aw=="}')
-        await port.until(lambda: port.world.group.proposed)
-        port.world.group.refuse(NotLeader("nobody"))
+        await port.until(lambda: port.world.engine.proposed)
+        port.world.engine.refuse(NotLeader("nobody"))
         status, text = await client.answer()
         assert (status, json.loads(text)) == (
             503,

@@ -89,8 +89,8 @@ async def test_a_body_arrives_in_parts(has_length):
         for start in range(0, len(body), 16_000):
             client.writer.write(data(1, body[start : start + 16_000]))
         client.writer.write(data(1, b"", ends=True))
-        await port.until(lambda: port.world.group.proposed)
-        port.world.group.decide()
+        await port.until(lambda: port.world.engine.proposed)
+        port.world.engine.decide()
         assert (await client.response(1)).fields[":status"] == "200"
         client.writer.write(f.window_update(0, 1 << 20))
         client.send(3, "POST", "/v3/kv/range", ends=False)

@@ -12,15 +12,11 @@ from ostraka.database import commands as c
 from ostraka.database.rows import indexed
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
-from ostraka.server.rpc.member import Member
-from ostraka.server.services.router import router_of
 from ostraka.server.services.watch.service import PATH as WATCH
-from ostraka.transport.http2.client import ClientConnection
-from ostraka.transport.http2.server import ServerConnection
 from tests.node.test_deferred_rows import KEYS, NEW, OLD, stored, values
 from tests.node.test_indexed_rows import EVERYTHING, IndexedCluster, no_cache  # noqa: F401
 
-from .scripted import LEADER_TIMEOUT, REQUEST_TIMEOUT, Listening, World
+from .scripted import Caller, Listening
 from .test_maintenance import DEFRAGMENT
 
 RANGE = "/etcdserverpb.KV/Range"
@@ -28,25 +24,13 @@ OLD_REVISION = 1 + len(OLD)
 """The revision at which all keys have the values `OLD`."""
 
 
-class IndexedWorld(World):
+class IndexedWorld(Caller):
     """The leader of a small cluster whose stored rows are all outdated, and one client."""
 
     def __init__(self) -> None:
         self.cluster = IndexedCluster()
-        self.node = self.cluster.outdate()
-        member = Member(
-            self.node.host,
-            self.node.default,
-            {},
-            request_timeout=REQUEST_TIMEOUT,
-            leader_timeout=LEADER_TIMEOUT,
-            max_request_bytes=1 << 20,
-            max_txn_ops=128,
-            state_size=lambda: 4096,
-        )
-        self.now = 0
-        self.server = ServerConnection(router_of(member), lambda: None, 0, 2 << 20)
-        self.client = ClientConnection("test", lambda: None, 0)
+        self.leader = self.cluster.outdate()
+        super().__init__(self.leader.server)
 
     def settle(self) -> None:
         self.cluster.wait(0.1)
@@ -78,10 +62,10 @@ def test_a_range_has_the_values_of_its_revision_and_refreshes_the_rows(revision,
     """The member is idle, so only the range can cause the commit."""
     monkeypatch.setattr(ranges, "ROWS_PER_TURN", rows_per_turn)
     world = IndexedWorld()
-    applied = world.node.default.applied
+    applied = world.leader.default.applied
     found = world.reply(RANGE, etcd.RangeRequest(**EVERYTHING, revision=revision))
     assert {pair.key: pair.value for pair in found.kvs} == expected and found.count == len(KEYS)
-    assert values(stored(world.node)) == NEW and world.node.default.applied == applied
+    assert values(stored(world.leader)) == NEW and world.leader.default.applied == applied
 
 
 def test_counts_follow_creations_and_deletions_but_not_overwrites():
@@ -113,7 +97,7 @@ def test_a_live_watcher_gets_the_previous_values(other_range):
 
 def test_a_compaction_in_the_same_entry_takes_no_previous_value_from_a_watcher():
     world = IndexedWorld()
-    listening, group = world.watch_keys(key=b"a", prev_kv=True), world.node.default
+    listening, group = world.watch_keys(key=b"a", prev_kv=True), world.leader.default
     applied, revision = group.applied, group.query(c.ReadStatus()).revision
     for command in (c.Put(b"a", b"2"), c.Compact(revision + 1)):
         group.propose(Request(c.encode(command)), lambda *_: None)
@@ -133,12 +117,12 @@ def test_a_watcher_gets_the_previous_values_from_the_history_and_then_live():
 def test_a_defragmentation_first_refreshes_all_rows(monkeypatch):
     monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", 1)
     world, compacted = IndexedWorld(), []
-    compact = world.node.store.compact
+    compact = world.leader.store.compact
 
     def record(done) -> None:
-        compacted.append(values(stored(world.node)))
+        compacted.append(values(stored(world.leader)))
         compact(done)
 
-    monkeypatch.setattr(world.node.store, "compact", record)
+    monkeypatch.setattr(world.leader.store, "compact", record)
     world.reply(DEFRAGMENT, etcd.DefragmentRequest())
     assert compacted == [NEW]

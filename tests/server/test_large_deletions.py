@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 from msgspec.structs import replace
 
@@ -18,6 +16,7 @@ from ostraka.server.tasks.key_count import KeyCount
 from ostraka.translation.elections import OBSERVE
 from ostraka.translation.refusals import TIMED_OUT
 from tests.database.test_deletions import use_small_steps
+from tests.node.in_memory import PatchableStore
 
 from .scripted import REQUEST_TIMEOUT, World
 
@@ -33,7 +32,7 @@ def do(world, *commands):
 
 
 def in_one_entry(world, *commands):
-    world.group.apply_together([Request(c.encode(command)) for command in commands])
+    world.engine.apply_together([Request(c.encode(command)) for command in commands])
 
 
 @pytest.fixture
@@ -47,7 +46,7 @@ def world(monkeypatch):
 def finish(world):
     DeletionSweeper(world.host, world.group).start()
     world.settle()
-    world.host.pass_time(DELETION_CHECK_INTERVAL)
+    world.clock.pass_time(DELETION_CHECK_INTERVAL)
     world.settle()
 
 
@@ -81,10 +80,10 @@ def test_without_further_entries_the_call_times_out(world):
     outcomes = world.call(KV + "DeleteRange", etcd.DeleteRangeRequest(**ALL))
     for _ in range(3):
         do(world, c.Sweep())
-        world.host.pass_time(REQUEST_TIMEOUT)
+        world.clock.pass_time(REQUEST_TIMEOUT)
     world.deliver()
     assert not outcomes
-    world.host.pass_time(REQUEST_TIMEOUT)
+    world.clock.pass_time(REQUEST_TIMEOUT)
     world.deliver()
     assert (outcomes[0].status, outcomes[0].message) == TIMED_OUT
 
@@ -133,7 +132,7 @@ def test_a_compaction_while_a_watch_reads_a_long_revision(world, is_stepped, com
     in_one_entry(world, c.DeleteRange(**ALL, prev_kv=not is_stepped))
     in_one_entry(world, c.Put(b"x", b""), *[c.Sweep()] * 10)
     for _ in range(5):
-        world.host.turn()
+        world.clock.turn()
     do(world, c.Compact(compacted), *[c.Sweep()] * 10)
     assert len(plain[1].events) == len(KEYS)
     if compacted == 3:
@@ -167,16 +166,30 @@ def test_no_view_stays_pinned_for_a_watch_that_does_not_read_the_deletion(world,
         view.scan(b"", None)
 
 
-def test_a_view_is_not_searched_for_rows_that_were_removed_before_it(world, monkeypatch):
+def scans_of_views(world):
+    """A list that gets the bounds of all scans in the store's later snapshots."""
+    scans, view = [], world.store.view
+
+    def counting_view():
+        rows = PatchableStore(plain := view())
+        rows.items = lambda *bounds: scans.append(bounds) or plain.items(*bounds)
+        return rows
+
+    world.store.view = counting_view
+    return scans
+
+
+def test_a_view_is_not_searched_for_rows_that_were_removed_before_it(world):
     """RocksDB would skip all removed rows after the missing one, for each key again."""
+    scans = scans_of_views(world)
     do(world, c.DeleteRange(b"k", KEYS[500]), *[c.Sweep()] * 10, c.Compact(3), *[c.Sweep()] * 10)
     watch(world, **ALL, prev_kv=True)
     do(world, c.DeleteRange(**ALL))
-    [view] = world.watch.pinned.values()
-    monkeypatch.setattr(view, "scan", lambda *_: pytest.fail("the view was searched"))
+    assert len(world.watch.pinned) == 1
+    scans.clear()
     heard = watch(world, **ALL, prev_kv=True, start_revision=3)
     world.settle()
-    assert len(heard[1].events) == 500
+    assert len(heard[1].events) == 500 and not scans
 
 
 @pytest.mark.parametrize("limit", ["revision_bytes", "previous_bytes"])
@@ -220,29 +233,21 @@ def test_overlapping_watches_share_the_limits_of_a_turn_and_of_memory(world, mon
     heard = [watch(world, key=b"k", range_end=b"l%d" % number) for number in range(5)]
     do(world, c.DeleteRange(**ALL))
     DeletionSweeper(world.host, world.group).start()
-    while world.group.proposed or world.host.soon:
+    while world.engine.proposed or world.clock.soon:
         before = len(packed)
-        world.group.decide()
-        world.host.turn()
+        world.engine.decide()
+        world.clock.turn()
         world.deliver()
         assert len(packed) <= before + 1
     assert packed.count(KEYS[0]) > len(heard), "the events of all ranges were in memory together"
     assert all([event.kv.key for event in response.events] == KEYS for _, response in heard)
 
 
-def test_removed_rows_of_the_history_are_not_searched_one_by_one(world, monkeypatch):
+def test_removed_rows_of_the_history_are_not_searched_one_by_one(world):
     """In RocksDB, each such search would skip all other removed rows."""
-    scans, pin = [], world.group.pin
-
-    def counting_pin():
-        pinned = pin()
-        return SimpleNamespace(
-            scan=lambda *bounds: scans.append(bounds) or pinned.scan(*bounds), release=pinned.release
-        )
-
-    monkeypatch.setattr(world.group, "pin", counting_pin)
+    scans = scans_of_views(world)
     do(world, c.DeleteRange(**ALL), c.Compact(3))
     assert world.settled("/etcdserverpb.Maintenance/HashKV", etcd.HashKVRequest()).status == 0
     do(world, c.Put(b"other", b""), c.Txn(success=tuple(c.Put(key, b"v") for key in KEYS)), c.Compact(4))
     do(world, *[c.Sweep()] * 4)
-    assert count(world, revision=4) == 0 and len(scans) < 10
+    assert count(world, revision=4) == 0 and 0 < len(scans) < 10

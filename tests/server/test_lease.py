@@ -39,7 +39,7 @@ def test_a_lease_is_granted_renewed_and_revoked() -> None:
     )
     world.decided(PUT, etcd.PutRequest(key=b"b", lease=7))
     world.decided(PUT, etcd.PutRequest(key=b"a", lease=7))
-    world.host.time = SECOND // 2
+    world.clock.time = SECOND // 2
     reply = world.decided(TIME_TO_LIVE, etcd.LeaseTimeToLiveRequest(ID=7, keys=True))
     assert (reply.ID, reply.TTL, reply.grantedTTL, list(reply.keys)) == (7, 59, 60, [b"a", b"b"])
     assert [each.ID for each in world.decided(LEASES, b"").leases] == [8, 7]
@@ -77,9 +77,9 @@ def test_keep_alives_of_one_turn_share_a_command() -> None:
     granted(world, 8, 30)
     world.decided(PUT, etcd.PutRequest(key=b"k"))
     stream = world.stream(KEEP_ALIVE, keep(7), keep(9), keep(8), keep(7), keep(0))
-    assert not world.group.proposed
-    world.host.turn()
-    [(request, _)] = world.group.proposed
+    assert not world.engine.proposed
+    world.clock.turn()
+    [(request, _)] = world.engine.proposed
     assert c.decode_command(request.payload) == c.LeaseRenew((7, 9, 8, 0))
     world.settle()
     assert sorted((each.ID, each.TTL) for each in stream.heard) == [(0, 0), (7, 60), (7, 60), (8, 30), (9, 0)]
@@ -91,14 +91,14 @@ def test_keep_alives_during_a_command_share_the_next_one() -> None:
     world = World()
     granted(world)
     stream = world.stream(KEEP_ALIVE, keep(7))
-    world.host.turn()
+    world.clock.turn()
     for _ in range(3):
         stream.call.send(keep(7).SerializeToString())
         world.deliver()
-        world.host.turn()
-    assert len(world.group.proposed) == 1
-    world.group.decide()
-    assert len(world.group.proposed) == 1
+        world.clock.turn()
+    assert len(world.engine.proposed) == 1
+    world.engine.decide()
+    assert len(world.engine.proposed) == 1
     world.settle()
     assert [each.TTL for each in stream.heard] == [60] * 4
 
@@ -107,12 +107,12 @@ def test_the_leases_of_one_command_are_limited(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(lease_renewals, "MAX_LEASES_PER_COMMAND", 2)
     world = World()
     stream = world.stream(KEEP_ALIVE, *map(keep, range(5)))
-    world.host.turn()
+    world.clock.turn()
     sizes = []
-    while world.group.proposed:
-        [(request, _)] = world.group.proposed
+    while world.engine.proposed:
+        [(request, _)] = world.engine.proposed
         sizes.append(len(c.decode_command(request.payload).ids))  # type: ignore[attr-defined]
-        world.group.decide()
+        world.engine.decide()
     world.deliver()
     assert sizes == [2, 2, 1] and len(stream.heard) == 5
 
@@ -123,14 +123,14 @@ def test_a_keep_alive_is_retried_after_a_change_of_leader(error: Any) -> None:
     world = World()
     granted(world)
     stream = world.stream(KEEP_ALIVE, keep(7))
-    world.host.turn()
-    world.group.refuse(error)
-    world.host.turn()
-    assert not world.group.proposed
-    world.host.time += RETRY_INTERVAL
+    world.clock.turn()
+    world.engine.refuse(error)
+    world.clock.turn()
+    assert not world.engine.proposed
+    world.clock.time += RETRY_INTERVAL
     stream.call.send(keep(7).SerializeToString())
     world.deliver()
-    world.host.turn()
+    world.clock.turn()
     world.settle()
     assert [each.TTL for each in stream.heard] == [60, 60] and stream.outcome is None
 
@@ -139,22 +139,22 @@ def test_without_a_leader_keep_alives_end_as_in_etcd() -> None:
     world = World()
     stream = world.stream(KEEP_ALIVE, keep(7))
     while stream.outcome is None:
-        world.host.turn()
-        world.group.refuse(NotLeader("nobody"))
-        world.host.time += RETRY_INTERVAL
+        world.clock.turn()
+        world.engine.refuse(NotLeader("nobody"))
+        world.clock.time += RETRY_INTERVAL
         world.deliver()
     assert (stream.outcome.status, stream.outcome.message) == NO_LEADER
-    assert REQUEST_TIMEOUT <= world.host.time < REQUEST_TIMEOUT + 3 * RETRY_INTERVAL
-    world.host.turn()
-    assert not world.group.proposed
+    assert REQUEST_TIMEOUT <= world.clock.time < REQUEST_TIMEOUT + 3 * RETRY_INTERVAL
+    world.clock.turn()
+    assert not world.engine.proposed
 
 
 def test_a_failed_member_does_not_retry() -> None:
     world = World()
     stream = world.stream(KEEP_ALIVE, keep(7))
-    world.host.turn()
+    world.clock.turn()
     world.host.failed = StorageError("broken")
-    world.group.refuse(OutcomeUnknown("the disk failed"))
+    world.engine.refuse(OutcomeUnknown("the disk failed"))
     world.deliver()
     assert stream.outcome is not None and stream.outcome.status == Status.UNAVAILABLE
 
@@ -179,8 +179,8 @@ def test_pending_keep_alives_of_a_client_are_limited(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(lease, "MAX_PENDING_KEEP_ALIVES", 2)
     world = World()
     stream = world.stream(KEEP_ALIVE, *[keep(7)] * 5)
-    world.host.turn()
-    assert world.group.proposed and not stream.heard
+    world.clock.turn()
+    assert world.engine.proposed and not stream.heard
     world.settle()
     assert len(stream.heard) == 5
 
@@ -236,12 +236,12 @@ def test_a_later_keep_alive_does_not_overtake_a_retry() -> None:
     """A keep-alive that arrives before a retry waits for it, and is not lost."""
     world = World()
     first = world.stream(KEEP_ALIVE, keep(7))
-    world.host.turn()
-    world.group.refuse(OutcomeUnknown("lost"))
+    world.clock.turn()
+    world.engine.refuse(OutcomeUnknown("lost"))
     second = world.stream(KEEP_ALIVE, keep(8))
-    world.host.turn()
-    assert not world.group.proposed
-    world.host.time += RETRY_INTERVAL + MILLISECOND
-    world.host.turn()
+    world.clock.turn()
+    assert not world.engine.proposed
+    world.clock.time += RETRY_INTERVAL + MILLISECOND
+    world.clock.turn()
     world.settle()
     assert len(first.heard) == len(second.heard) == 1

@@ -29,7 +29,7 @@ def level(name="", **more):
 def answer(world, path, ask, **metadata):
     """The outcome of a call that needs no answer of the group. Fails if it does."""
     outcomes = world.call(path, ask, **metadata)
-    world.host.turn()
+    world.clock.turn()
     world.deliver()
     [outcome] = outcomes
     return outcome
@@ -45,7 +45,7 @@ def world():
     world = World()
     world.decided(PUT, etcd.PutRequest(key=b"k", value=b"v"))
     world.decided(RANGE, KEY)
-    world.host.time += SECOND // 2
+    world.clock.time += SECOND // 2
     return world
 
 
@@ -71,11 +71,11 @@ def test_a_recent_state_is_read_at_once(world, path, ask, metadata):
 @pytest.mark.parametrize("metadata", [level("linearizable"), level("bounded", max_staleness="550ms")])
 def test_other_reads_wait_for_a_read_index(world, path, ask, metadata):
     outcomes = world.call(path, ask, **metadata)
-    world.host.turn()
+    world.clock.turn()
     world.deliver()
-    assert not outcomes and len(world.group.reads) == 1
-    world.group.decide()
-    world.host.turn()
+    assert not outcomes and len(world.engine.reads) == 1
+    world.engine.decide()
+    world.clock.turn()
     world.deliver()
     assert (outcomes[0].status, outcomes[0].trailers["ostraka-staleness"]) == (0, "2ms")
 
@@ -97,8 +97,8 @@ def test_writes_return_the_token_of_the_session(world):
 
 def test_a_session_read_waits_for_its_revision(world):
     [one, whole] = [world.call(RANGE, ask, **level(session=token(3))) for ask in (KEY, ALL)]
-    world.host.turn()
-    assert not one and not whole and not world.group.reads
+    world.clock.turn()
+    assert not one and not whole and not world.engine.reads
     world.call(PUT, etcd.PutRequest(key=b"k", value=b"new"))
     world.settle()
     for [outcome] in (one, whole):
@@ -112,7 +112,7 @@ def test_a_new_member_does_not_know_the_age_of_its_state():
 
 def test_a_refused_bounded_read_says_what_to_do(world):
     outcomes = world.call(RANGE, KEY, **level("bounded", max_staleness="100ms"))
-    world.group.refuse(NotLeader("no leader"))
+    world.engine.refuse(NotLeader("no leader"))
     world.deliver()
     assert outcomes[0].status == Status.UNAVAILABLE
     assert outcomes[0].message == (
@@ -123,7 +123,7 @@ def test_a_refused_bounded_read_says_what_to_do(world):
 
 def test_a_token_of_a_lost_history_is_an_error(world):
     outcomes = world.call(RANGE, KEY, **level("session", session=token(99)))
-    world.host.pass_time(100 * MILLISECOND)
+    world.clock.pass_time(100 * MILLISECOND)
     world.settle()
     assert outcomes[0].status == Status.FAILED_PRECONDITION
     assert "revision 99, but the cluster has only 2" in outcomes[0].message
@@ -153,7 +153,7 @@ def test_invalid_metadata_is_explained(world, metadata, reason):
 
 def test_learners_serve_named_levels_only(world):
     """Without a level, a learner refuses what etcd's learners refuse."""
-    world.group.members = Members((OTHER,), learners=(ME,))
+    world.engine.assume(Members((OTHER,), learners=(ME,)))
     assert world.refused(RANGE, KEY) == (Status.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
     for path, ask in ((RANGE, KEY), (RANGE, ALL), (STREAM, ALL), (TXN, READ_TXN)):
         for name in ("eventual", "session"):
@@ -170,7 +170,7 @@ def test_a_member_that_recovers_its_log_serves_its_old_state(world):
     assert world.refused(RANGE, KEY, **level("eventual"))[0] == Status.UNAVAILABLE, "it has no state yet"
     publish = Publish(MemberInfo(ME, "me", (), ()), world.host.identity.disk)
     world.group.propose(Request(encode(publish)), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
     for path, ask in ((RANGE, KEY), (RANGE, ALL), (STREAM, ALL), (TXN, READ_TXN)):
         for metadata in (level("eventual"), level(session=token(2))):
             assert b"v" in answer(world, path, ask, **metadata).body
@@ -189,7 +189,7 @@ def test_reads_that_arrive_together_get_the_same_replies(world, metadata):
         for ask in asks:
             world.client.unary(RANGE, ask.SerializeToString(), later.append, 0, metadata=metadata.items())
         world.deliver()
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
         assert sorted(each.body for each in later) == sorted(each.body for each in first)
         assert [each.trailers for each in later] == [first[0].trailers] * 4
@@ -199,8 +199,8 @@ def test_each_read_needs_a_state_that_is_recent_enough(world):
     """Also if an earlier one with the same metadata was served at once."""
     metadata = level("bounded", max_staleness="1s")
     assert answer(world, RANGE, KEY, **metadata).status == answer(world, RANGE, KEY, **metadata).status == 0
-    world.host.time += SECOND
-    assert not world.call(RANGE, KEY, **metadata) and world.group.reads
+    world.clock.time += SECOND
+    assert not world.call(RANGE, KEY, **metadata) and world.engine.reads
     world.group.log_damage = "lost"
     assert world.call(RANGE, KEY, **metadata)[0].status == Status.UNAVAILABLE
 

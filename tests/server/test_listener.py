@@ -131,8 +131,9 @@ async def a_port(
     loop = asyncio.get_running_loop()
     clock = LoopClock(loop)
     scheduler = FairScheduler(clock.call_soon, loop.call_later)
-    world = World(call_last=clock.call_last, pause_after_reads=scheduler.pause_after_reads)
-    world.host.now, world.host.call_at, world.host.call_soon = clock.now, clock.call_at, loop.call_soon
+    world = World(
+        clock=clock, platform={"call_last": clock.call_last, "pause_after_reads": scheduler.pause_after_reads}
+    )
     traffic = Traffic()
     registry = metrics_registry(world.member, traffic, Activity(world.member))
     http1 = Http1Server(HttpPages(world.member, Probes(world.member), registry, world.router, **pages), loop)
@@ -146,6 +147,8 @@ async def a_port(
         try:
             yield port
         finally:
+            await port.disconnect()
+            world.engine.refuse(NotLeader("the test has ended"))  # The listener would wait for these calls.
             await port.close()
 
 
@@ -224,14 +227,14 @@ async def test_a_silent_connection_is_closed():
 async def test_health_has_etcds_format():
     async with a_port() as port:
         asked = asyncio.create_task(port.http("GET /health"))
-        await port.until(lambda: port.world.group.reads)
-        port.world.group.decide()
+        await port.until(lambda: port.world.engine.reads)
+        port.world.engine.decide()
         status, headers, body = await asked
         assert (status, body) == (200, '{"health":"true","reason":""}')
         assert headers["content-type"].startswith("text/plain")
         asked = asyncio.create_task(port.http("GET /health"))
-        await port.until(lambda: port.world.group.reads)
-        port.world.group.refuse(NotLeader("nobody"))
+        await port.until(lambda: port.world.engine.reads)
+        port.world.engine.refuse(NotLeader("nobody"))
         assert await asked == (
             503,
             (await asked)[1],
@@ -360,9 +363,9 @@ async def test_large_values_wait_for_one_another_and_none_is_refused(monkeypatch
         most = 0
         while not answered.done():
             await asyncio.sleep(0)
-            most = max(most, len(port.world.group.proposed))
+            most = max(most, len(port.world.engine.proposed))
             if most >= 3:
-                port.world.group.decide()
+                port.world.engine.decide()
         assert most == 3
         assert {outcome.status for outcome in outcomes} == {Status.OK}
 
@@ -375,7 +378,7 @@ async def one_large_value_waits(port: Port) -> Grpc:
     await port.until(lambda: port.listener.grpc)
     [protocol] = port.listener.grpc
     await port.until(lambda: [call.state for call in protocol.connection.streams.values()] == [HALF_CLOSED_REMOTE] * 2)
-    assert len(port.world.group.proposed) == 1
+    assert len(port.world.engine.proposed) == 1
     return client
 
 
@@ -393,7 +396,7 @@ async def test_small_requests_never_wait_for_large_ones(monkeypatch):
                 client.http2.unary(STATUS, b"", outcomes.append, 0)
             client.writer.write(client.http2.take())
             await client.answered(outcomes, 91)
-        assert len(port.world.group.proposed) == 1
+        assert len(port.world.engine.proposed) == 1
 
 
 @in_loop
@@ -411,8 +414,8 @@ async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monk
                 await asyncio.sleep(0)
         assert not list(port.listener.grpc)[1].is_reading
         for _ in range(3):
-            await port.until(lambda: port.world.group.proposed)
-            port.world.group.decide()
+            await port.until(lambda: port.world.engine.proposed)
+            port.world.engine.decide()
         await slow.answered(outcomes)
 
 
@@ -423,10 +426,10 @@ async def test_no_large_value_waits_without_a_leader(monkeypatch):
     async with a_port() as port:
         client = await one_large_value_waits(port)
         port.world.group.leader = 0
-        port.world.member.expire_calls(LEADER_TIMEOUT)
-        port.world.group.refuse(NotLeader("no leader"))
+        port.world.member.expire_calls(port.world.clock.now() + LEADER_TIMEOUT)
+        port.world.engine.refuse(NotLeader("no leader"))
         client.send(PUT, LARGE_PUT)
-        await port.until(lambda: len(port.world.group.proposed) == 2)
+        await port.until(lambda: len(port.world.engine.proposed) == 2)
 
 
 @in_loop
@@ -439,7 +442,7 @@ async def test_large_values_do_not_wait_for_candidates(monkeypatch):
         answered = asyncio.create_task(client.answered(client.send(PUT, LARGE_PUT)))
         while not answered.done():
             await asyncio.sleep(0)
-            port.world.group.decide()
+            port.world.engine.decide()
         assert not second, "the second candidate waits until the first one resigns"
 
 
@@ -493,7 +496,7 @@ async def test_a_ping_is_answered_while_a_call_waits():
     async with a_port() as port:
         client = await port.grpc()
         client.send("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k"))
-        await port.until(lambda: port.world.group.proposed)
+        await port.until(lambda: port.world.engine.proposed)
         answers: list[None] = []
         client.http2.ping(lambda: answers.append(None))
         client.writer.write(client.http2.take())
@@ -505,10 +508,10 @@ async def test_stopping_lets_an_open_call_finish():
     async with a_port() as port:
         client = await port.grpc()
         outcomes = client.send("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k"))
-        await port.until(lambda: port.world.group.proposed)
+        await port.until(lambda: port.world.engine.proposed)
         stopping = asyncio.create_task(port.listener.stop())
         await asyncio.sleep(0)
-        port.world.group.decide()
+        port.world.engine.decide()
         await client.answered(outcomes)
         assert outcomes[0].status == 0
         await client.reader.read()
@@ -587,11 +590,11 @@ async def test_a_late_reply_reaches_a_client_that_closed_its_sending_side():
         reader, writer = await port.open()
         writer.write(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n")
         writer.write_eof()
-        await port.until(lambda: port.world.group.reads)
+        await port.until(lambda: port.world.engine.reads)
         for _ in range(3):
             port.listener.http1.tick()
             await asyncio.sleep(0)
-        port.world.group.reads.pop()(None)
+        port.world.engine.reads.pop()(None)
         assert (await reader.read()).startswith(b"HTTP/1.1 200 ")
 
 
@@ -634,11 +637,11 @@ async def test_a_long_request_is_not_cut_off(monkeypatch):
     async with a_port() as port:
         port.world.group.leader = ME
         asking = asyncio.ensure_future(port.http("GET /health"))
-        await port.until(lambda: port.world.group.reads)
+        await port.until(lambda: port.world.engine.reads)
         for _ in range(3):
             port.listener.http1.tick()
             await asyncio.sleep(0)
-        port.world.group.reads.pop()(None)
+        port.world.engine.reads.pop()(None)
         assert (await asking)[0] == 200
 
 

@@ -215,7 +215,7 @@ def test_a_name_is_refused_if_its_owner_could_not_release_it(acquire: str, relea
 def test_without_a_leader_a_lock_is_unavailable(error: Any) -> None:
     world = Calls()
     outcomes = world.call(LOCK, METHODS[LOCK].request(name=b"l", lease=1))
-    world.group.refuse(error)
+    world.engine.refuse(error)
     world.settle()
     assert ended(outcomes)[0] == Status.UNAVAILABLE
 
@@ -226,9 +226,9 @@ def test_a_lagging_member_does_not_grant_a_lost_lock() -> None:
     world.reply(LOCK, name=b"l", lease=1)
     second = world.ask(LOCK, name=b"l", lease=2)
     world.group.propose(Request(c.encode(c.DeleteRange(b"l/1"))), lambda reply, error: None)
-    world.group.decide()
-    world.host.turn()
-    assert second == [] and len(world.group.reads) == 1
+    world.engine.decide()
+    world.clock.turn()
+    assert second == [] and len(world.engine.reads) == 1
     world.group.propose(Request(c.encode(c.LeaseRevoke(2))), lambda reply, error: None)
     world.settle()
     assert ended(second) == (Status.UNKNOWN, "mutex: session is expired")
@@ -368,6 +368,6 @@ def test_wrong_observe_requests_are_refused() -> None:
     world.deliver()
     assert wrong.outcome is not None and wrong.outcome.status == Status.INTERNAL
     refused = world.stream(OBSERVE, METHODS[OBSERVE].request(name=b"e"))
-    world.group.refuse(NotLeader("nobody"))
+    world.engine.refuse(NotLeader("nobody"))
     world.deliver()
     assert refused.outcome is not None and refused.outcome.message == "etcdserver: no leader"

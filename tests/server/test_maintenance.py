@@ -92,7 +92,7 @@ def test_the_hash_does_not_depend_on_the_progress_of_a_compaction():
     one.decided(COMPACT, etcd.CompactionRequest(revision=500))
     settled(other, COMPACT, etcd.CompactionRequest(revision=500, physical=True))
     outcomes = one.call(HASH_KV, etcd.HashKVRequest())
-    assert not outcomes and one.group.proposed, "the hash must wait for rows that are still to be removed"
+    assert not outcomes and one.engine.proposed, "the hash must wait for rows that are still to be removed"
     one.settle()
     found = etcd.HashKVResponse.FromString(outcomes[0].body)
     assert found == hash_kv(other) and found.compact_revision == 500 and found.hash != before.hash
@@ -134,7 +134,7 @@ def test_a_long_history_is_read_in_turns(monkeypatch, limit, value):
     turns = 0
     while not outcomes:
         world.decided(PUT, etcd.PutRequest(key=b"meanwhile"))
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
         turns += 1
     assert turns == 2
@@ -149,8 +149,8 @@ def test_concurrent_hashes_are_limited_and_end_with_their_client(monkeypatch):
     assert world.refused(HASH, b"") == (Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
     world.client.lost("gone")
     world.server.lost("gone")
-    while world.host.soon:
-        world.host.turn()
+    while world.clock.soon:
+        world.clock.turn()
     assert [outcomes[0].status for outcomes in waiting] == [Status.UNAVAILABLE] * hashing.MAX_CONCURRENT_HASHES
     assert World.__init__(world) is None and hash_kv(filled(world)).hash
 
@@ -158,9 +158,9 @@ def test_concurrent_hashes_are_limited_and_end_with_their_client(monkeypatch):
 @pytest.mark.parametrize("path", [HASH, HASH_KV, "/etcdserverpb.Auth/AuthStatus"])
 def test_a_rotten_state_ends_the_member(path):
     world = filled(World())
-    world.group.broken = Corruption("block 7")
+    damage = world.damage_state(Corruption("block 7"))
     outcome = settled(world, path, b"")
-    assert (outcome.status, outcome.message) == STOPPED and world.host.failed is world.group.broken
+    assert (outcome.status, outcome.message) == STOPPED and world.host.failed is damage
 
 
 def test_a_hash_that_waits_too_long_times_out():
@@ -214,6 +214,6 @@ def test_status_reports_the_size_in_use():
     world = filled(World())
     reply = world.decided("/etcdserverpb.Maintenance/Status", b"")
     assert reply.dbSize == reply.dbSizeInUse == 4096  # A defragmentation would free no space.
-    world.member.state_size = lambda: 2 << 20
+    world.state_size = 2 << 20
     reply = world.decided("/etcdserverpb.Maintenance/Status", b"")
     assert reply.dbSize == 2 << 20 and reply.dbSizeInUse == world.group.live_size() == 0

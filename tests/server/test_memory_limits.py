@@ -32,20 +32,20 @@ ALL = etcd.RangeRequest(key=b"k", range_end=b"l", serializable=True)
 def execute(world: World, *commands) -> None:
     for command in commands:
         world.group.propose(Request(encode(command)), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
 
 
 def with_values(keys: int) -> World:
     """A member whose clock advances so fast that each turn does one piece of a read."""
     world, looks = World(), count()
     execute(world, *(Put(b"k%02d" % number, bytes(MB)) for number in range(keys)))
-    world.host.now = lambda: next(looks) * ranges.MAX_TURN_TIME
+    world.clock.now = lambda: next(looks) * ranges.MAX_TURN_TIME
     return world
 
 
 def turn(world: World) -> None:
-    world.host.time = world.host.now()
-    world.host.turn()
+    world.clock.time = world.clock.now()
+    world.clock.turn()
 
 
 def test_large_ranges_share_their_memory_and_all_are_answered(monkeypatch):
@@ -80,7 +80,7 @@ def test_gets_that_arrive_together_are_not_all_read_at_once():
     world, keys = with_values(12), [b"k%02d" % number for number in range(12)]
     assert len(mvcc.rows_of(world.group.table, keys)) == 4
     calls = [world.call(RANGE, etcd.RangeRequest(key=key)) for key in keys]
-    world.group.decide()
+    world.engine.decide()
     while not all(calls):
         turn(world)
         world.deliver()
@@ -99,8 +99,8 @@ def test_streams_get_a_large_change_one_after_another(monkeypatch, path, fields)
     world.settle()
     execute(world, Put(b"e/1", bytes(MB)))
     for _ in range(12):
-        while world.host.soon:
-            world.host.turn()
+        while world.clock.soon:
+            world.clock.turn()
         assert backpressure.unread_bytes(world.server) <= 3 * MB
         world.deliver()
         world.member.expire_calls(0)
@@ -132,7 +132,7 @@ def test_the_names_of_failed_logins_are_not_kept():
         for number in range(20):
             login.check("wrong", user=str(number) * (MB // 2), stored=None)
             login.thread.work()
-            login.host.ring()
+            login.clock.ring()
 
 
 def test_the_number_of_new_passwords_that_wait_is_limited():

@@ -58,11 +58,11 @@ def test_a_histogram_counts_each_duration_in_its_bucket():
 def test_requests_are_measured_from_their_arrival_to_their_reply(success):
     world = World()
     world.call(PUT, etcd.PutRequest(key=b"k"))
-    world.host.pass_time(3 * MILLISECOND)
+    world.clock.pass_time(3 * MILLISECOND)
     if success == "true":
-        world.group.decide()
+        world.engine.decide()
     else:
-        world.group.refuse(NotLeader("none"))
+        world.engine.refuse(NotLeader("none"))
     value = registry_of(world).get_sample_value
     name, labels = "etcd_server_request_duration_seconds", {"type": "Put", "success": success}
     assert value(f"{name}_sum", labels) == pytest.approx(0.003)
@@ -101,7 +101,7 @@ def test_keys_are_counted_while_they_change(monkeypatch):
         if step == 100:
             for installed in world.group.on_installed:
                 installed()
-        world.host.pass_time(2 * MILLISECOND)
+        world.clock.pass_time(2 * MILLISECOND)
         seen.append(registry.get_sample_value("etcd_debugging_mvcc_keys_total"))
         assert seen[-1] in (None, len(keys))
     assert [seen[step] is None for step in (0, 99, 100, 199)] == [True, False, True, False]

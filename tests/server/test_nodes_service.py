@@ -3,33 +3,41 @@
 import pytest
 
 from ostraka.api import etcd
+from ostraka.api.services import METHODS
 from ostraka.database import commands as c
-from ostraka.model.requests import Request
 from ostraka.transport.http2.errors import Status
 
-from .scripted import ME, OTHER, World
-from .sharded import ShardedWorld
+from .scripted import ME, OTHER, URLS, World
 
 NODES, KEYSPACES = "/ostraka.v1.Nodes/", "/ostraka.v1.Keyspaces/"
 GROUP = 2
 
 
-class NodesWorld(ShardedWorld):
+class NodesWorld(World):
     """Two members, and the data nodes n101 to n103 with the only group of the keyspace `placed`."""
 
     def __init__(self):
         super().__init__()
+        self.group.role = "follower"  # The leader would plan moves.
+        self.execute(c.InitialMembers(tuple((node, (url,)) for node, url in URLS.items())))
+        self.execute(c.ClusterVersion(c.COMMAND_VERSION))
         for node in (101, 102, 103):
             self.execute(c.AddNode(c.Node(node, f"n{node}", (), (), f"z{node}", node)))
         self.execute(c.CreatePlacedKeyspace("placed", (), 3, ((101, 102, 103),)))
-        self.silent = self.open.placer.silent
+        self.silent = set()
 
-    def execute(self, command):
-        self.group.propose(Request(c.encode(command)), lambda reply, error: None)
-        self.group.decide()
+    def end(self, path, request):
+        """The reply to a call, or its status and text, while all nodes but the silent ones are connected."""
+        self.clock.run()
+        self.host.connected.clear()
+        self.host.connected.update({each.id for each in self.group.query(c.ListNodes())} - self.silent)
+        outcomes = self.call(path, request)
+        self.settle()
+        [outcome] = outcomes
+        return (outcome.status, outcome.message) if outcome.status else METHODS[path].response.FromString(outcome.body)
 
     def listed(self):
-        return self.decided(NODES + "List", etcd.NodeListRequest())
+        return self.end(NODES + "List", etcd.NodeListRequest())
 
     def findings(self):
         return [each for each in self.listed().findings if each.kind != "down"]
@@ -84,9 +92,9 @@ def test_only_known_data_nodes_are_removed():
 
 def test_a_keyspace_has_three_replicas_until_that_is_changed():
     world = NodesWorld()
-    created = world.decided(KEYSPACES + "Create", etcd.KeyspaceCreateRequest(name="new", sharded=True))
+    created = world.end(KEYSPACES + "Create", etcd.KeyspaceCreateRequest(name="new", sharded=True))
     assert created.keyspace.replicas == 3 and {len(each.nodes) for each in world.listed().groups} == {3}
-    world.decided(KEYSPACES + "SetReplicas", etcd.KeyspaceSetReplicasRequest(name="new", replicas=5))
+    world.end(KEYSPACES + "SetReplicas", etcd.KeyspaceSetReplicasRequest(name="new", replicas=5))
     assert [(each.wanted, each.missing) for each in world.listed().groups] == [(3, 0), (5, 2), (5, 2)]
 
 
@@ -106,12 +114,12 @@ def test_impossible_numbers_are_refused(method, fields, status):
 def test_a_keyspace_is_on_every_member_until_all_are_upgraded():
     world = World()
     for command in (c.InitialMembers(((ME, ("a",)), (OTHER, ("b",)))), c.ClusterVersion(c.VERSION_11)):
-        NodesWorld.execute(world, command)
+        world.execute(command)
     for name, replicas in (("refused", 3), ("old", 0)):
         world.call(KEYSPACES + "Create", etcd.KeyspaceCreateRequest(name=name, sharded=True, replicas=replicas))
         for _ in range(3):
-            world.group.decide()
-            world.host.turn()
+            world.engine.decide()
+            world.clock.turn()
     assert [each.name for each in world.group.query(c.ListKeyspaces())] == ["old"]
     assert not world.group.query(c.ListPlacements()).groups
 

@@ -8,7 +8,7 @@ import pytest
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.passwords import FIRST_DELAY, MAX_DELAY, MAX_WAITING_CHECKS, MAX_WAITING_PER_CALLER, Passwords
 
-from .scripted import ScriptedHost
+from .scripted import SteppedClock
 
 STORED = bcrypt.hashpw(b"right", bcrypt.gensalt(4))
 
@@ -34,8 +34,8 @@ class Login:
     """Checks of one user's passwords."""
 
     def __init__(self) -> None:
-        self.host, self.thread = ScriptedHost(), Thread()
-        self.passwords = Passwords(self.host.clock, self.thread.run, cost=4)
+        self.clock, self.thread = SteppedClock(), Thread()
+        self.passwords = Passwords(self.clock, self.thread.run, cost=4)
 
     def check(self, password: str, user: str = "ann", address: str = "1.1.1.1", stored: bytes | None = STORED):
         answers: list[bool | None] = []
@@ -64,16 +64,16 @@ def test_wrong_passwords_get_their_answers_later_and_later(login):
     for _ in range(8):
         answer = login.check("wrong")
         login.thread.work()
-        login.host.pass_time(delay - 1)
+        login.clock.pass_time(delay - 1)
         assert answer == []
-        login.host.pass_time(1)
+        login.clock.pass_time(1)
         assert answer == [False]
         delay = min(2 * delay, MAX_DELAY)
     slow, other = login.check("wrong"), login.check("wrong", address="2.2.2.2")
     right = login.check("right")
     login.thread.work()
     assert right == [True], "a correct password never waits"
-    login.host.pass_time(FIRST_DELAY)
+    login.clock.pass_time(FIRST_DELAY)
     assert other == [False] and slow == []
 
 
@@ -82,7 +82,7 @@ def test_parallel_checks_of_one_user_are_limited(login):
     assert answers.pop() == [None]
     assert login.check("right", address="2.2.2.2") == [], "others are checked"
     login.thread.work()
-    login.host.pass_time(10 * SECOND)
+    login.clock.pass_time(10 * SECOND)
     assert answers == [[False]] * MAX_WAITING_PER_CALLER
     for number in range(MAX_WAITING_CHECKS):
         assert login.check("wrong", user=f"u{number}") == []
@@ -99,11 +99,11 @@ def test_an_unknown_user_takes_as_long_as_a_known_one(login):
     answer = login.check("", user="nobody", stored=None)
     assert len(login.thread.jobs) == 1
     login.thread.work()
-    login.host.pass_time(FIRST_DELAY)
+    login.clock.pass_time(FIRST_DELAY)
     assert answer == [False]
     answer = login.check("x", stored=b"no hash of bcrypt")
     login.thread.work()
-    login.host.pass_time(FIRST_DELAY)
+    login.clock.pass_time(FIRST_DELAY)
     assert answer == [False]
 
 

@@ -46,8 +46,8 @@ def test_steps_share_one_timeout_and_a_late_result_is_ignored(stops):
 
     world = serving(handler)
     outcomes = world.call(RANGE, b"")
-    world.host.pass_time(SECOND)
-    world.group.decide()
+    world.clock.pass_time(SECOND)
+    world.engine.decide()
     world.member.expire_calls(REQUEST_TIMEOUT)
     world.settle()
     assert (outcomes[0].message, len(resumed)) == (("", 1) if stops else (TIMED_OUT[1], 0))
@@ -75,7 +75,7 @@ def test_only_the_error_of_a_step_becomes_a_refusal():
 
     world = serving(handler)
     outcomes = world.call(RANGE, b"")
-    world.group.refuse(NotLeader("nobody"))
+    world.engine.refuse(NotLeader("nobody"))
     assert world.refused(RANGE, b"")[0] == Status.INTERNAL
     assert outcomes[0].message == NO_LEADER[1] and not world.member.pending_calls
 
@@ -98,7 +98,7 @@ def test_the_level_linearizable_overrides_the_field_serializable(fields):
     world = World()
     ask = etcd.RangeRequest(key=b"k", serializable=True, **fields)
     outcomes = world.call(RANGE, ask, **{"ostraka-consistency": "linearizable"})
-    assert len(world.group.reads) == 1 and not outcomes
+    assert len(world.engine.reads) == 1 and not outcomes
 
 
 @pytest.mark.parametrize("times_out", [False, True])
@@ -123,8 +123,8 @@ def test_a_compaction_is_not_called_unexecuted_if_only_the_removal_of_its_rows_f
     world = World()
     world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k"))
     outcomes = world.call("/etcdserverpb.KV/Compact", etcd.CompactionRequest(revision=2, physical=True))
-    world.group.decide()
-    world.group.refuse(NotLeader("nobody"))
+    world.engine.decide()
+    world.engine.refuse(NotLeader("nobody"))
     world.deliver()
     assert outcomes[0].message == TIMED_OUT[1]
 

@@ -64,11 +64,11 @@ def test_only_gets_of_the_same_turn_share_a_read():
     """A later get must not join a read that the group has already started: the reply could be stale."""
     world = World()
     first = [world.call(RANGE, etcd.RangeRequest(key=b"k")) for _ in range(3)]
-    assert len(world.group.reads) == 1
-    world.group.turn_count += 1  # The group starts the read.
+    assert len(world.engine.reads) == 1
+    world.engine.turn()  # The group starts the read.
     later = world.call(RANGE, etcd.RangeRequest(key=b"k"))
-    assert len(world.group.reads) == 2
-    world.group.reads.pop(0)(None)
+    assert len(world.engine.reads) == 2
+    world.engine.answer_reads()
     world.deliver()
     assert all(first) and not later
     world.settle()
@@ -78,7 +78,7 @@ def test_only_gets_of_the_same_turn_share_a_read():
 def test_a_get_does_not_join_a_finished_read():
     world = World()
     outcomes = world.call(RANGE, etcd.RangeRequest(key=b"k"))
-    world.group.reads.pop()(NotLeader("nobody"))
+    world.engine.refuse(NotLeader("nobody"))
     world.deliver()
     assert outcomes[0].status == Status.UNAVAILABLE
     assert world.decided(RANGE, etcd.RangeRequest(key=b"k")).count == 0
@@ -87,7 +87,7 @@ def test_a_get_does_not_join_a_finished_read():
 def test_the_cache_is_limited(monkeypatch):
     monkeypatch.setattr(default, "MAX_CACHE_BYTES", 3_000)
     world = World()
-    short = world.router.routes[RANGE].unary.__self__._handler.__self__._default
+    short = world.member.served.default.kv
     for number in range(40):
         key = b"k%d" % number
         world.decided(PUT, etcd.PutRequest(key=key, value=b"v" * 100))

@@ -21,7 +21,7 @@ async def asked(port: Port, path: str) -> tuple[int, str]:
     """Status and body, while the group answers all reads."""
     asking = asyncio.ensure_future(port.http(f"GET {path}"))
     while not asking.done():
-        port.world.group.decide()
+        port.world.engine.decide()
         await asyncio.sleep(0)
     status, headers, body = asking.result()
     assert headers["content-type"].startswith("text/plain") or status == 404
@@ -55,7 +55,7 @@ async def test_probes_get_the_same_answer_before_the_http1_server_is_loaded(lead
             for listener.http1 in (http1, None):
                 asking = asyncio.ensure_future(port.http(f"GET {path}"))
                 while not asking.done():
-                    port.world.group.decide()
+                    port.world.engine.decide()
                     await asyncio.sleep(0)
                 status, headers, body = asking.result()
                 answers.append((status, headers["content-type"], headers["x-content-type-options"], body))
@@ -71,9 +71,9 @@ async def test_a_client_that_gives_up_a_probe_does_no_harm(caplog):
         listener.http1 = None
         _, writer = await port.open()
         writer.write(b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n")
-        await port.until(lambda: port.world.group.reads)
+        await port.until(lambda: port.world.engine.reads)
         writer.transport.abort()
-        port.world.group.decide()
+        port.world.engine.decide()
         assert await asked(port, "/readyz") == (200, "ok\n")
         listener.http1 = http1
     assert not caplog.records
@@ -109,7 +109,7 @@ async def test_a_probe_with_an_invalid_host_is_answered(host):
 
 
 @in_loop
-async def test_without_a_leader_a_member_is_alive_and_not_ready():
+async def test_without_a_leader_a_member_is_alive_and_not_ready(monkeypatch):
     async with a_port() as port:
         port.world.group.leader = 0
         assert (await asked(port, "/livez"))[0] == 200
@@ -133,13 +133,13 @@ async def test_a_member_without_state_is_alive_and_reports_the_reason():
 
 
 @in_loop
-async def test_a_leader_without_a_quorum_is_alive_and_not_ready():
+async def test_a_leader_without_a_quorum_is_alive_and_not_ready(monkeypatch):
     async with a_port() as port:
         asking = asyncio.ensure_future(port.http("GET /readyz"))
-        await port.until(lambda: port.world.group.reads)
-        port.world.group.refuse(NotLeader("nobody"))
+        await port.until(lambda: port.world.engine.reads)
+        port.world.engine.refuse(NotLeader("nobody"))
         assert "[-]linearizable_read failed: etcdserver: no leader" in (await asking)[2]
-        port.world.member.__dict__["bound"] = 1  # Nanoseconds.
+        monkeypatch.setattr("ostraka.server.connections.probes.SECOND", 10**15)  # The timeout ends at once.
         assert "[-]linearizable_read failed: etcdserver: request timed out" in (await port.http("GET /readyz"))[2]
         assert (await port.http("GET /livez"))[0] == 200
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
@@ -16,9 +17,7 @@ from ostraka.database.machine import Database
 from ostraka.database.ranges import key_counts
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
-from ostraka.storage.table.backing import Pinned
-from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.storage.table.table import Table
+from tests.node.in_memory import PatchableStore
 
 from .scripted import World
 
@@ -37,7 +36,7 @@ class Compared:
         self.compacted = 0
         self.change(*[Put(self.key()) for _ in range(50)])
         looks = count()
-        self.world.host.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
+        self.world.clock.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
 
     def key(self) -> bytes:
         return b"%03d" % self.chance.randrange(200)
@@ -46,7 +45,7 @@ class Compared:
         group = self.world.group
         for command in commands:
             group.propose(Request(encode(command)), lambda reply, error: None)
-            group.decide()
+            group.engine.decide()
             revision = self.revision
             self.keys[revision] = [row[1:] for row, _ in group.table.scan(b"c", b"d")]
 
@@ -75,9 +74,6 @@ class Compared:
     def install_snapshot(self) -> None:
         """Replace the state by that of another member, which has executed more."""
         group = self.world.group
-        group.table.commit()
-        group.store = group.store.copy()
-        group.table = group.store.table(b"g")
         group.machine = Database(group.table)
         observers, group.observers = group.observers, []
         self.put()
@@ -100,7 +96,7 @@ class Compared:
         else:
             request.count_only, request.keys_only = chance.random() < 0.2, chance.random() < 0.5
             outcomes = world.call(RANGE, request)
-        world.group.decide()
+        world.engine.decide()
         for turns in count():
             if stream.outcome if is_stream else outcomes:
                 break
@@ -108,7 +104,7 @@ class Compared:
             if chance.random() < 0.3:
                 chance.choice(CHANGES)(self)
                 SEEN["changes during a read"] += 1
-            world.host.turn()
+            world.clock.turn()
             world.deliver()
         ending = stream.outcome if is_stream else outcomes[0]
         if ending.status:
@@ -143,62 +139,36 @@ def test_each_reply_has_the_number_of_keys_at_its_revision(seed: int, monkeypatc
     assert min(SEEN[case] for case in ("past", "present", "changes during a read")) > 2, SEEN
 
 
-class CountingStore:
-    """A store in memory that counts the rows that are read."""
-
-    def __init__(self, store: MemoryStore) -> None:
-        self._store = store
-        self.rows = 0
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._store, name)
-
-    def counted(self, rows: Iterator[Any]) -> Iterator[Any]:
-        for row in rows:
-            self.rows += 1
-            yield row
-
-    def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        return self.counted(self._store.items(start, stop, reverse))
-
-    def keys(self, start: bytes, stop: bytes, most: int) -> list[bytes]:
-        return list(self.counted(iter(self._store.keys(start, stop, most))))
-
-    def pin(self, prefix: bytes) -> Pinned:
-        return CountingPinned(self, self._store.pin(prefix))
-
-
-class CountingPinned:
-    def __init__(self, store: CountingStore, pinned: Pinned) -> None:
-        self._store, self._pinned, self.release = store, pinned, pinned.release
-
-    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return self._store.counted(self._pinned.scan(start, stop, reverse))
-
-
 class Counted:
     """A member whose reads from the store are counted."""
 
     def __init__(self) -> None:
-        self.world = World()
-        group = self.world.group
-        self.store = CountingStore(group.store)
-        group.store, group.table = self.store, Table(self.store, b"g", 0)  # type: ignore[assignment]
-        group.machine = Database(group.table)
+        self.world, self.rows = World(), 0
+        view = self._counting(self.world.store).view
+        self.world.store.view = lambda: self._counting(PatchableStore(view()))
+
+    def _counting(self, store: PatchableStore) -> PatchableStore:
+        def count_rows(scan: Any, *bounds: Any) -> Iterator[Any]:
+            for row in scan(*bounds):
+                self.rows += 1
+                yield row
+
+        store.items, store.keys = partial(count_rows, store.items), partial(count_rows, store.keys)
+        return store
 
     def put(self, keys: list[bytes]) -> None:
         group = self.world.group
         group.propose(Request(encode(Txn((), tuple(map(Put, keys)), ()))), lambda reply, error: None)
-        group.decide()
-        group.table.commit()
+        group.engine.decide()
+        group.commit_all()
 
     def read(self, **fields: Any) -> Any:
-        """The reply to a range request. Afterwards, `store.rows` is the number of rows that were read for it."""
-        self.store.rows = 0
+        """The reply to a range request. Afterwards, `rows` is the number of rows that were read for it."""
+        self.rows = 0
         outcomes = self.world.call(RANGE, etcd.RangeRequest(**fields))
-        self.world.group.decide()
+        self.world.engine.decide()
         while not outcomes:
-            self.world.host.turn()
+            self.world.clock.turn()
             self.world.deliver()
         return etcd.RangeResponse.FromString(outcomes[0].body)
 
@@ -213,7 +183,7 @@ def test_pages_do_not_count_all_keys_again_while_keys_change(is_past: bool) -> N
         reply = counted.read(key=behind, range_end=b"l", limit=page, revision=revision)
         assert reply.count == keys - pages * page + (0 if is_past else 10 * pages)
         # It reads the page and its next key, a part of a block at each end, and a block that has become too large.
-        assert not pages or counted.store.rows <= page + 1 + 3 * MAX_KEYS_READ
+        assert not pages or counted.rows <= page + 1 + 3 * MAX_KEYS_READ
         behind, more, pages = reply.kvs[-1].key + b"\0", reply.more, pages + 1
         revision = reply.header.revision if is_past and not revision else revision
         counted.put([b"k99999/%03d/%d" % (pages, number) for number in range(10)])
@@ -230,7 +200,7 @@ def test_pages_that_other_members_serve_are_not_missed() -> None:
         counted.put([b"k99999/%05d/%d" % (start, number) for number in range(10)])
         reply = counted.read(key=b"k%05d" % start, range_end=b"l", limit=page, revision=revision)
         assert (reply.count, len(reply.kvs)) == (keys - start, page)
-        assert start == page or counted.store.rows <= 3 * page + 2 * MAX_KEYS_READ
+        assert start == page or counted.rows <= 3 * page + 2 * MAX_KEYS_READ
 
 
 @pytest.mark.parametrize("fields", [{"sort_order": "ASCEND"}, {"sort_order": "DESCEND"}, {"min_mod_revision": 1}])
@@ -239,4 +209,4 @@ def test_a_page_in_the_order_of_keys_ends_at_its_limit(fields) -> None:
     counted.put([b"k%05d" % number for number in range(1000)])
     for _ in range(2):
         reply = counted.read(key=b"k", range_end=b"l", limit=20, **fields)
-    assert (reply.count, len(reply.kvs), reply.more) == (1000, 20, True) and counted.store.rows <= 22
+    assert (reply.count, len(reply.kvs), reply.more) == (1000, 20, True) and counted.rows <= 22

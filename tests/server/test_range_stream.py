@@ -10,7 +10,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database.commands import DeleteRange, Put, encode
-from ostraka.model.requests import Request
+from ostraka.model.requests import Members, Request
 from ostraka.server.kv import ranges
 from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, MAX_LONG_READS, ROWS_PER_TURN
 from ostraka.server.process.counters import Activity, Traffic
@@ -19,7 +19,7 @@ from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerConnection
 
-from .scripted import Listening, World
+from .scripted import ME, OTHER, Listening, World
 
 RANGE, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"
 COMPACT = "/etcdserverpb.KV/Compact"
@@ -37,9 +37,9 @@ def with_keys() -> World:
     for version in range(2):
         for number in range(KEYS):
             propose(made, Put(b"k%05d" % number, b"%d" % version))
-    made.group.decide()
+    made.engine.decide()
     looks = count()
-    made.host.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
+    made.clock.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
     return made
 
 
@@ -60,7 +60,7 @@ def all_keys(**fields: object) -> object:
 
 def turn(world: World, times: int = 1) -> None:
     for _ in range(times):
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
 
 
@@ -74,7 +74,7 @@ def asked(world: World, request: object) -> Listening:
 
 def ended(world: World, stream: Listening) -> Listening:
     """The stream after its last part."""
-    world.group.decide()
+    world.engine.decide()
     for _ in range(10_000):
         if stream.outcome is not None:
             return stream
@@ -97,7 +97,7 @@ def merged(stream: Listening) -> object:
 def plain(world: World, request: object) -> object:
     """The reply of `Range`."""
     outcomes = world.call(RANGE, request)
-    world.group.decide()
+    world.engine.decide()
     while not outcomes:
         turn(world)
     return etcd.RangeResponse.FromString(outcomes[0].body)
@@ -190,7 +190,7 @@ def test_a_compacted_revision_is_refused(world):
 
 
 def test_a_learner_refuses_even_serializable_streams(world, monkeypatch):
-    monkeypatch.setattr(type(world.member), "is_learner", True)
+    world.engine.assume(Members((OTHER,), (ME,)))
     stream = ended(world, asked(world, all_keys(serializable=True)))
     assert stream.outcome.message == "etcdserver: rpc not supported for learner"
 
@@ -199,7 +199,7 @@ def long_values(world: World) -> int:
     """Put more data than a slow reader is sent in advance, and return the revision."""
     for number in range(KEYS):
         propose(world, Put(b"k%05d" % number, LONG_VALUE))
-    world.group.decide()
+    world.engine.decide()
     return 1 + 3 * KEYS
 
 
@@ -209,15 +209,15 @@ def test_a_slow_reader_gets_one_revision_with_limited_memory(world, seed):
     revision, dice = long_values(world), Random(seed)
     stream = asked(world, all_keys())
     stream.call.pause()
-    world.group.decide()
+    world.engine.decide()
     turn(world, 200)
     [call] = world.server.streams.values()
     assert 0 < call.unsent < 3 * CLIENT_BYTES_PER_TURN
-    assert not world.host.soon, "no work is done until the client reads"
+    assert not world.clock.soon, "no work is done until the client reads"
     while stream.outcome is None:
         number = dice.randrange(KEYS)
         propose(world, dice.choice((Put(b"k%05d" % number, b"new"), DeleteRange(b"k%05d" % number), Put(b"ka", b""))))
-        world.group.decide()
+        world.engine.decide()
         stream.call.resume()
         world.deliver()
         if stream.outcome is None:
@@ -243,7 +243,7 @@ def test_a_stream_ends_with_an_error_if_its_revision_is_compacted(world):
     long_values(world)
     stream = asked(world, all_keys())
     stream.call.pause()
-    world.group.decide()
+    world.engine.decide()
     turn(world, 100)
     propose(world, Put(b"k", b""))
     world.decided(COMPACT, etcd.CompactionRequest(revision=2 + 3 * KEYS))
@@ -260,13 +260,13 @@ def test_a_cancelled_stream_leaves_no_work(world):
         turn(world, turns)
         stream.call.cancel()
         turn(world, 5)
-        assert not world.host.soon and not world.server.streams
+        assert not world.clock.soon and not world.server.streams
 
 
 def test_a_value_above_the_buffer_limit_is_sent():
     world = World(max_request_bytes=32 << 20)
     for number in range(2):
         propose(world, Put(b"k%d" % number, bytes(9 << 20)))
-    world.group.decide()
+    world.engine.decide()
     found = merged(ended(world, asked(world, all_keys())))
     assert [len(kv.value) for kv in found.kvs] == [9 << 20] * 2

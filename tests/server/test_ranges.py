@@ -28,7 +28,7 @@ def quick() -> World:
     for version in range(2):
         for number in range(KEYS):
             made.group.propose(Request(encode(Put(b"k%05d" % number, b"%d" % version))), lambda reply, error: None)
-    made.group.decide()
+    made.engine.decide()
     return made
 
 
@@ -36,7 +36,7 @@ def quick() -> World:
 def world(quick: World) -> World:
     """A member like `quick`, but its clock advances so fast that every turn reaches its time limit."""
     looks = count()
-    quick.host.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
+    quick.clock.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
     return quick
 
 
@@ -47,11 +47,11 @@ def all_keys(**fields: object) -> object:
 def asked(world: World, request: object, change: bytes = b"", **metadata: str) -> object:
     """The reply. `change` is a key that is deleted while the range waits for its turn."""
     outcomes = world.call(RANGE, request, **metadata)
-    world.group.decide()
+    world.engine.decide()
     if change:
         world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=change))
     while not outcomes:
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
     assert outcomes[0].status == 0, outcomes
     return etcd.RangeResponse.FromString(outcomes[0].body)
@@ -68,11 +68,11 @@ def test_a_long_range_shows_one_revision(world):
 
 def test_changes_during_a_long_range_are_not_seen(world):
     outcomes = world.call(RANGE, all_keys())
-    world.group.decide()
-    world.host.turn()  # Now the range has its snapshot of the state.
+    world.engine.decide()
+    world.clock.turn()  # Now the range has its snapshot of the state.
     world.decided("/etcdserverpb.KV/DeleteRange", etcd.DeleteRangeRequest(key=b"k", range_end=b"l"))
     while not outcomes:
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
     assert etcd.RangeResponse.FromString(outcomes[0].body).count == KEYS
 
@@ -82,8 +82,8 @@ def test_a_range_without_a_revision_ends_although_each_turn_has_a_compaction(wor
     for number in range(20):
         for command in (DeleteRange(b"k%05d" % (KEYS - 1 - number)), Compact(2 * KEYS + 2 + number)):
             world.group.propose(Request(encode(command)), lambda reply, error: None)
-        world.group.decide()
-        world.host.turn()
+        world.engine.decide()
+        world.clock.turn()
         world.deliver()
     reply = etcd.RangeResponse.FromString(outcomes[0].body)
     assert len(reply.kvs) == reply.count == KEYS - (reply.header.revision - 2 * KEYS - 1) < KEYS
@@ -92,13 +92,13 @@ def test_a_range_without_a_revision_ends_although_each_turn_has_a_compaction(wor
 def test_the_number_of_long_reads_is_limited(world):
     waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(8 * MAX_LONG_READS)]
     for _ in range(8 * MAX_LONG_READS):
-        world.host.turn()
+        world.clock.turn()
     world.deliver()
     waiting = [outcomes for outcomes in waiting if not outcomes]
     world.group.propose(Request(encode(DeleteRange(b"k00000"))), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
     while not all(waiting):
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
     held = [etcd.RangeResponse.FromString(outcomes[0].body).count == KEYS for outcomes in waiting]
     assert 1 < sum(held) <= MAX_LONG_READS < len(held)
@@ -132,7 +132,7 @@ def test_a_range_does_not_wait_for_a_finished_one(quick):
     for _ in range(3):
         outcomes = quick.call(RANGE, all_keys(limit=ROWS_PER_TURN, serializable=True))
         for _ in range(3 * KEYS // ROWS_PER_TURN):
-            quick.host.turn()
+            quick.clock.turn()
             quick.deliver()
         assert outcomes and outcomes[0].status == 0
 
@@ -170,7 +170,7 @@ def test_other_requests_are_served_between_two_pieces(world):
     turns = 0
     while not all(waiting):
         one = world.call(RANGE, etcd.RangeRequest(key=b"k00001", serializable=True))
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
         assert one[0].status == 0
         turns += 1
@@ -184,7 +184,7 @@ def test_many_ranges_at_once_share_a_turn(quick):
     assert 0 < sum(map(len, asked)) <= ROWS_PER_TURN // 100 + 1
     turns = 0
     while not all(asked):
-        quick.host.turn()
+        quick.clock.turn()
         quick.deliver()
         turns += 1
     assert turns >= 45 * 100 // (ROWS_PER_TURN + 100) and {outcomes[0].status for outcomes in asked} == {0}
@@ -196,18 +196,18 @@ def test_new_ranges_do_not_stop_a_long_one(world):
         4 * MAX_LONG_READS * (KEYS // ROWS_PER_TURN + 1)
     ):  # Each piece is read and packed, and half of all turns are for new ranges.
         world.call(RANGE, all_keys(serializable=True))
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
     assert first and first[0].status == 0
 
 
 def test_a_range_stops_when_its_client_disconnects(world):
     outcomes = world.call(RANGE, all_keys(serializable=True))
-    world.host.turn()
+    world.clock.turn()
     world.server.lost("gone")
-    world.host.turn()
-    world.host.turn()
-    assert not world.host.soon and outcomes == []
+    world.clock.turn()
+    world.clock.turn()
+    assert not world.clock.soon and outcomes == []
 
 
 @pytest.mark.parametrize("keys_only", [False, True])
@@ -215,7 +215,7 @@ def test_a_too_large_reply_is_refused_with_advice(world, monkeypatch, keys_only)
     monkeypatch.setattr(read_memory, "MAX_READ_BYTES", 2000)
     outcomes = world.call(RANGE, all_keys(serializable=True, keys_only=keys_only))
     while not outcomes:
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
     assert outcomes[0].status == Status.RESOURCE_EXHAUSTED and "ask with a limit" in outcomes[0].message
     assert len(asked(world, all_keys(limit=10)).kvs) == 10
@@ -223,8 +223,8 @@ def test_a_too_large_reply_is_refused_with_advice(world, monkeypatch, keys_only)
 
 def test_a_storage_error_during_a_range_stops_the_member(world):
     waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(MAX_LONG_READS + 1)]
-    world.group.broken = StorageError("broken")
+    damage = world.damage_state(StorageError("broken"))
     while not waiting[-1]:
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
-    assert waiting[-1][0].message == "etcdserver: server stopped" and world.host.failed is world.group.broken
+    assert waiting[-1][0].message == "etcdserver: server stopped" and world.host.failed is damage

@@ -17,7 +17,7 @@ from ostraka.node.timeline import Timeline
 from ostraka.server.tasks import regular_backups
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.regular_backups import RegularBackups
-from tests.server.scripted import ScriptedHost
+from tests.server.scripted import SteppedClock
 
 
 @pytest.fixture
@@ -101,7 +101,7 @@ def test_a_member_that_is_cut_off_saves_nothing_until_it_is_current(world, is_si
         clock.pass_time(seconds * SECOND)
         clock.turn()
 
-    world.member.host.clock = clock = ScriptedHost()
+    world.member.host.clock = clock = SteppedClock()
     world.member.group.read_index = lambda ready: is_silent or ready(NotLeader("no leader"))
     world.backups.start()
     wait(7)

@@ -133,7 +133,7 @@ def test_locks_and_the_end_of_leases_do_not_wait():
     execute(ClusterVersion(VERSION_12))
     for lease, ttl in ((1, 5), (2, 60)):
         call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=ttl))
-    world.host.time += 3 * RESERVATION_TIMEOUT
+    world.clock.time += 3 * RESERVATION_TIMEOUT
     execute(ReserveKeys(b"id", 1, ((b"a", b"z"),), ()))
     assert call("/v3lockpb.Lock/Lock", etcd.LockRequest(name=b"l", lease=1)) == [0]
     execute(LeaseExpire((1,)))
@@ -159,7 +159,7 @@ def test_a_reservation_without_locks_waits_for_the_commit_of_its_rival(has_confl
     )
     done = world.sharded(service + "Commit", commit)
     assert isinstance(done, tuple) == has_conflict
-    began = world.local.clock.now()
+    began = world.clock.now()
     granted = etcd.ReserveResponse.FromString(world.finish(waiting).body)
     assert granted.header.revision == (put if has_conflict else done).header.revision
-    assert world.local.clock.now() - began < RESERVATION_TIMEOUT // 2
+    assert world.clock.now() - began < RESERVATION_TIMEOUT // 2

@@ -33,8 +33,8 @@ GET = etcd.RangeRequest(key=b"k")
 def test_a_put_is_answered_after_it_is_executed():
     world = World()
     outcomes = world.call(PUT, SET)
-    assert outcomes == [] and len(world.group.proposed) == 1
-    world.group.decide()
+    assert outcomes == [] and len(world.engine.proposed) == 1
+    world.engine.decide()
     world.deliver()
     reply = etcd.PutResponse.FromString(outcomes[0].body)
     header = etcd.ResponseHeader(cluster_id=CLUSTER, member_id=ME, revision=2, raft_term=3)
@@ -53,13 +53,13 @@ def test_only_a_linearizable_range_waits():
     world = World()
     world.decided(PUT, SET)
     waiting = world.call(RANGE, GET)
-    assert waiting == [] and len(world.group.reads) == 1
+    assert waiting == [] and len(world.engine.reads) == 1
     stale = world.call(RANGE, etcd.RangeRequest(key=b"k", serializable=True))
-    world.host.turn()
+    world.clock.turn()
     world.deliver()
     [at_once] = stale
     assert waiting == []
-    world.group.decide()
+    world.engine.decide()
     world.deliver()
     assert at_once.body == waiting[0].body
     reply = etcd.RangeResponse.FromString(at_once.body)
@@ -98,7 +98,7 @@ def test_a_range_carries_all_its_options():
 def test_an_error_of_the_group_has_etcds_code_and_text(path, request_, error, code, text):
     world = World()
     outcomes = world.call(path, request_)
-    world.group.refuse(error)
+    world.engine.refuse(error)
     world.deliver()
     assert [(outcome.status, outcome.message) for outcome in outcomes] == [(code, text)]
     assert world.member.pending_calls == {}
@@ -176,7 +176,7 @@ def test_a_call_without_an_answer_times_out(leader, text):
     world.deliver()
     assert [(outcome.status, outcome.message) for outcome in first] == [(Status.UNAVAILABLE, text)]
     assert second == [] and len(world.member.pending_calls) == 1
-    world.group.decide()  # A later answer of the group is ignored.
+    world.engine.decide()  # A later answer of the group is ignored.
     world.deliver()
     assert len(first) == 1 and second[0].status == Status.OK
 
@@ -188,7 +188,7 @@ def test_an_answer_to_a_disconnected_client_is_dropped():
     world.deliver()
     call.cancel()
     world.deliver()
-    world.group.decide()
+    world.engine.decide()
     world.deliver()
     assert [outcome.status for outcome in outcomes] == [Status.CANCELLED]
     assert world.member.pending_calls == {} and not world.server.closed
@@ -203,7 +203,7 @@ def test_members_are_listed_before_and_after_they_have_published():
     ]
     info = MemberInfo(OTHER, "two", ("http://127.0.0.1:2",), ("http://127.0.0.1:3",))
     world.group.propose(Request(encode(Publish(info, 7))), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
     [_, other] = world.decided(LIST, etcd.MemberListRequest()).members
     assert (other.ID, other.name, list(other.clientURLs)) == (OTHER, "two", ["http://127.0.0.1:3"])
 
@@ -240,22 +240,21 @@ def test_half_an_entry_is_not_served():
 def test_health_is_good_until_the_disk_fails():
     world = World()
     assert world.decided(CHECK, b"").status == etcd.HealthCheckResponse.SERVING
-    world.host.failed = StorageError("gone")
+    world.host.fail(StorageError("gone"))
     assert world.decided(CHECK, b"").status == etcd.HealthCheckResponse.NOT_SERVING
     outcomes = world.call(PUT, SET)
-    world.group.refuse(NotExecuted("this node has stopped"))
-    world.deliver()
+    world.settle()
     assert outcomes[0].message == "etcdserver: server stopped"
 
 
 @pytest.mark.parametrize(("path", "request_"), [(RANGE, etcd.RangeRequest(key=b"k", serializable=True)), (STATUS, b"")])
 def test_a_damaged_state_is_not_served_and_stops_the_member(path, request_):
     world = World()
-    world.group.broken = Corruption("block 7")
+    damage = world.damage_state(Corruption("block 7"))
     outcomes = world.call(path, request_)
     world.settle()
     assert [(each.status, each.message) for each in outcomes] == [(Status.UNAVAILABLE, "etcdserver: server stopped")]
-    assert world.host.failed is world.group.broken
+    assert world.host.failed is damage
 
 
 def test_all_methods_have_handlers():
@@ -280,11 +279,11 @@ def test_a_client_with_unread_replies_gets_no_more():
         world.client.unary(RANGE, request.SerializeToString(), outcomes.append, 0)
     world.server.feed(world.client.take(), 0)
     for _ in range(100):
-        world.host.ring()
+        world.clock.ring()
     assert unread_by(world) < 2 << 20
     while len(outcomes) < 90:
         world.deliver()
-        world.host.ring()
+        world.clock.ring()
     assert {outcome.status for outcome in outcomes} == {Status.OK}
 
 
@@ -293,7 +292,7 @@ def test_unread_replies_to_writes_are_limited():
     put = etcd.PutRequest(key=b"k", value=bytes(1 << 20), prev_kv=True)
     world.decided(PUT, put)
     waiting = [world.call(PUT, put) for _ in range(90)]
-    world.group.decide()
+    world.engine.decide()
     assert MAX_UNREAD_PER_CONNECTION - (2 << 20) < unread_by(world) <= MAX_UNREAD_PER_CONNECTION + (1 << 20)
     world.deliver()
     refused = [outcome.message for [outcome] in waiting if outcome.status]

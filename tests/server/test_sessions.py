@@ -81,7 +81,7 @@ def test_invalid_ids_are_refused(path: str, request_, wrong: dict[str, str]) -> 
     world = World()
     status, text = world.refused(path, request_, **wrong)
     assert status == Status.INVALID_ARGUMENT and "whole numbers" in text
-    assert not world.group.proposed
+    assert not world.engine.proposed
 
 
 def test_lease_grants_are_refused_in_a_session() -> None:
@@ -95,7 +95,7 @@ def test_each_session_is_new_and_needs_a_leader() -> None:
     world = World()
     assert len({begun(world), begun(world), begun(world, 2)}) == 3
     outcomes = world.call(REGISTER, etcd.RegisterRequest(nonce=3))
-    world.group.refuse(NotLeader("nobody leads"))
+    world.engine.refuse(NotLeader("nobody leads"))
     world.deliver()
     assert outcomes[0].message == "etcdserver: no leader"
     world.group.leader = 0

@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, METHODS
-from ostraka.database.commands import ForUser, InKeyspace, Put, RoleRevokePermission, encode
+from ostraka.database.commands import CreateKeyspace, ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
 from ostraka.model.requests import Members, Request
 from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
@@ -23,7 +23,7 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerConnection
 from tests.sharding.local_keyspace import LEDGER
 
-from .scripted import ME, OTHER, REQUEST_TIMEOUT
+from .scripted import ME, OTHER, REQUEST_TIMEOUT, World
 from .sharded import ORDERS, ShardedWorld
 from .users import administer, enable, log_in
 
@@ -143,7 +143,7 @@ def test_other_consistency_levels_are_linearizable(world):
 
 def test_a_learner_serves_only_reads_that_name_a_level(world):
     world.sharded(PUT, SET)
-    world.group.members = Members((OTHER,), learners=(ME,))
+    world.engine.assume(Members((OTHER,), learners=(ME,)))
     assert world.sharded(RANGE, GET) == world.end(RANGE, GET)
     for level in ("eventual", "linearizable"):
         assert world.sharded(RANGE, GET, **{"ostraka-consistency": level}).kvs[0].value == b"v"
@@ -164,7 +164,7 @@ def test_limits_and_full_disks_are_those_of_the_default_keyspace():
 
 
 def test_the_quota_includes_the_data_of_keyspaces(world):
-    world.member.state_size = lambda: 1 << 30
+    world.state_size = 1 << 30
     before = world.member.size_in_use()
     world.sharded(PUT, etcd.PutRequest(key=b"k", value=bytes(50_000)))
     assert world.member.size_in_use() > before + 50_000
@@ -209,7 +209,7 @@ def test_a_compaction_removes_the_history_of_all_groups(world):
     assert world.sharded(RANGE, etcd.RangeRequest(key=b"z", revision=last)).count == 1
     ask = {"key": b"k", "start_revision": first}
     stream = world.stream(WATCH, etcd.WatchRequest(create_request=ask), **ORDERS)
-    world.host.turn()
+    world.clock.turn()
     world.deliver()
     assert stream.heard[-1].canceled and stream.heard[-1].compact_revision == last
 
@@ -255,34 +255,31 @@ def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
 
 
 def test_an_unknown_keyspace_is_refused_with_the_names_that_exist(world):
-    status, text = world.end(PUT, SET, **{KEYSPACE: "odrers"})
+    status, text = World().refused(PUT, SET, **{KEYSPACE: "odrers"})
     assert status == Status.NOT_FOUND and "there are none yet" in text and "keyspace create" in text
-    world.end(CREATE, etcd.KeyspaceCreateRequest(name="orders", sharded=True))
     status, text = world.end(PUT, SET, **{KEYSPACE: "odrers"})
     assert status == Status.NOT_FOUND and "the sharded keyspaces are orders" in text
 
 
 def test_a_keyspace_that_this_member_does_not_know_yet_is_found_after_a_read_index(world):
-    created = world.open.pop("orders")
-    outcomes = world.call(PUT, SET, **ORDERS)
-    assert not outcomes and world.group.reads
-    world.open["orders"] = created
+    outcomes = world.call(PUT, SET, **{KEYSPACE: "new"})
+    assert not outcomes and world.engine.reads
+    world.execute(CreateKeyspace("new", 1, (), (ME,)))
     assert world.finish(outcomes).status == Status.OK
 
 
 def test_calls_wait_until_a_new_keyspace_is_open(world):
     opened = world.open.pop("orders")
-    world.end(CREATE, etcd.KeyspaceCreateRequest(name="orders", sharded=True))
     outcomes, late = world.call(PUT, SET, **ORDERS), world.call(PUT, SET, **ORDERS)
-    world.host.pass_time(OPENING_CHECK_INTERVAL)
+    world.clock.pass_time(OPENING_CHECK_INTERVAL)
     assert not outcomes
     world.open["orders"] = opened
-    world.host.pass_time(OPENING_CHECK_INTERVAL)
+    world.clock.pass_time(OPENING_CHECK_INTERVAL)
     assert world.finish(outcomes).status == world.finish(late).status == Status.OK
     world.open.clear()
     outcomes = world.call(PUT, SET, **ORDERS)
     for _ in range(MAX_OPENING_CHECKS + 1):
-        world.host.pass_time(OPENING_CHECK_INTERVAL)
+        world.clock.pass_time(OPENING_CHECK_INTERVAL)
     assert world.finish(outcomes).message == "etcdserver: no leader"
 
 
@@ -300,7 +297,6 @@ def grant_orders(world, key, end=b"", token=""):
 @pytest.fixture
 def users(world):
     """The tokens of root, and of ann, who may use the keys from `a` to `c` of the default keyspace."""
-    world.decided(CREATE, etcd.KeyspaceCreateRequest(name="orders", sharded=True, splits=[b"m"]))
     return enable(world), log_in(world, "ann")
 
 
@@ -373,7 +369,7 @@ def test_a_reservation_brings_only_small_values_that_its_user_may_still_read(wor
             COMMIT, etcd.CommitRequest(request=first.request, reservation=held.reservation), token=root, **where
         )
     else:
-        world.host.pass_time(RESERVATION_TIMEOUT)
+        world.clock.pass_time(RESERVATION_TIMEOUT)
     assert b"secret" not in (world.finish(waiting).body or b"")
 
 
@@ -441,7 +437,7 @@ def events(stream):
 def let_events_arrive(world):
     for _ in range(10):
         world.local.turn()
-        world.host.turn()
+        world.clock.turn()
         world.deliver()
 
 
@@ -458,14 +454,14 @@ def test_a_watch_shows_each_transaction_whole_and_can_be_resumed(world):
     assert [{event.kv.mod_revision for event in reply.events} for reply in stream.heard if reply.events][-1] >= {done}
     ask = {"key": b"\0", "range_end": b"\0", "prev_kv": True, "start_revision": put}
     resumed = world.stream(WATCH, etcd.WatchRequest(create_request=ask), **ORDERS)
-    world.host.turn()
+    world.clock.turn()
     world.deliver()
     assert events(resumed) == expected
 
 
 def test_a_watch_needs_an_existing_keyspace(world):
     stream = world.stream(WATCH, **{KEYSPACE: "typo"})
-    world.group.decide()
+    world.engine.decide()
     world.deliver()
     assert stream.outcome.status == Status.NOT_FOUND
 
@@ -596,7 +592,7 @@ def test_large_commits_on_streams_wait_for_other_large_requests(world, monkeypat
     streams[0].call.cancel()
     streams[1].call.cancel()
     world.deliver()
-    world.host.turn()
+    world.clock.turn()
     assert tally.started == 2, "the third one begins, since the first two are canceled"
     small = world.stream(RUN, etcd.RunRequest(commit={"request": b"s" * 16, "writes": [{"key": b"s"}]}), **ORDERS)
     assert tally.started == 3, "small ones don't wait"
@@ -621,7 +617,7 @@ def test_a_stream_for_transactions_ends_with_a_reason(world):
 def test_the_timeout_of_a_request_on_a_stream_begins_after_the_response_to_the_one_before(world):
     steps = [etcd.RunRequest(commit={"request": each * 16, "writes": [{"key": b"k"}]}) for each in (b"1", b"2")]
     stream = world.stream(RUN, *steps, **ORDERS)
-    world.host.time = REQUEST_TIMEOUT
+    world.clock.time = REQUEST_TIMEOUT
     for _ in range(2):
         world.member.expire_calls(REQUEST_TIMEOUT)
         world.deliver()
@@ -636,10 +632,10 @@ def test_the_timeout_of_a_large_request_begins_after_it_has_waited(world, monkey
     write = {"key": b"k", "value": bytes(20_000)}
     steps = [etcd.RunRequest(commit={"request": each * 16, "writes": [write]}) for each in (b"1", b"2")]
     first, second = [world.stream(RUN, step, **ORDERS) for step in steps]
-    world.host.time = REQUEST_TIMEOUT
+    world.clock.time = REQUEST_TIMEOUT
     for _ in range(2):
         world.member.expire_calls(REQUEST_TIMEOUT)
-        world.host.turn()
+        world.clock.turn()
     world.settle()
     assert first.heard[0].error.code == Status.UNAVAILABLE
     assert second.heard[0].commit.header.revision
@@ -683,26 +679,26 @@ def test_keyspaces_are_created_and_listed(world):
     assert (created.keyspace.name, created.keyspace.data_groups) == ("logs", 3)
     world.end(CREATE, etcd.KeyspaceCreateRequest(name="archive", sharded=True))
     listed = world.end(LIST, etcd.KeyspaceListRequest()).keyspaces
-    assert [(each.name, each.data_groups) for each in listed] == [("archive", 2), ("logs", 3)]
+    assert [(each.name, each.data_groups) for each in listed] == [("archive", 2), ("logs", 3), ("orders", 2)]
     status, text = world.end(CREATE, etcd.KeyspaceCreateRequest(name="logs", sharded=True))
     assert status == Status.FAILED_PRECONDITION and "exists already" in text
     status, text = world.end(CREATE, etcd.KeyspaceCreateRequest(name="plain"))
     assert status == Status.INVALID_ARGUMENT and "set the field sharded" in text
 
 
-def test_pbft_refuses_sharded_keyspaces(world):
-    world.group.byzantine = True
+def test_pbft_refuses_sharded_keyspaces():
+    world = World(byzantine=True)
     for path, request in (
         (CREATE, etcd.KeyspaceCreateRequest(name="logs", sharded=True)),
         ("/ostraka.v1.Keyspaces/Delete", etcd.KeyspaceDeleteRequest(name="logs")),
     ):
-        status, text = world.end(path, request)
-        assert status == Status.UNIMPLEMENTED and "PBFT" in text
+        refused = world.settled(path, request)
+        assert refused.status == Status.UNIMPLEMENTED and "PBFT" in refused.message
 
 
 def test_a_description_has_groups_leaders_and_ranges(world):
     found = world.end(DESCRIBE, etcd.KeyspaceDescribeRequest(name="orders"))
-    assert [(each.id, each.ledger, each.leader) for each in found.groups] == [(2, True, 1), (3, False, 1)]
+    assert [(each.id, each.ledger, each.leader) for each in found.groups] == [(2, True, ME), (3, False, ME)]
     assert [(each.key, each.range_end, each.group) for each in found.ranges] == [(b"", b"m", 2), (b"m", b"", 3)]
     assert world.end(DESCRIBE, etcd.KeyspaceDescribeRequest(name="x"))[0] == Status.NOT_FOUND
 
@@ -783,10 +779,8 @@ def test_a_raised_revision_is_not_reported_as_unexecuted(monkeypatch):
 
 def test_keyspaces_are_listed_without_a_quorum_at_the_level_eventual():
     world = ShardedWorld()
-    world.group.read_index = lambda ready: None
-    eventual = {"ostraka-consistency": "eventual"}
-    listed = world.end("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest(), **eventual)
-    assert listed.HasField("header")
+    [listed] = world.call(LIST, etcd.KeyspaceListRequest(), **{"ostraka-consistency": "eventual"})
+    assert listed.status == Status.OK and b"orders" in listed.body
 
 
 def test_an_uncounted_range_ends_at_its_limit(world):

@@ -11,7 +11,6 @@ from ostraka.api.services import METHODS
 from ostraka.database.commands import VERSION_11
 from ostraka.errors import TimedOut
 from ostraka.model.ids import SECOND
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding import leases
 from ostraka.sharding.groups import shard
 from ostraka.sharding.permissions import require
@@ -20,7 +19,7 @@ from ostraka.translation.locks import LOCK, UNLOCK
 from ostraka.transport.http2.errors import Status
 from tests.sharding.local_keyspace import KEYSPACE
 
-from .sharded import ORDERS
+from .sharded import ORDERS, ShardedWorld
 from .test_sharded_keyspaces import (
     COMMIT,
     COMPACT,
@@ -56,7 +55,7 @@ def begin(world, path, token="", **fields):
 def wait(world):
     for _ in range(8):
         world.settle()
-        world.local.clock.run()
+        world.clock.run()
 
 
 def test_each_keyspace_has_its_own_leases(world):
@@ -148,8 +147,8 @@ def test_a_retry_after_a_lost_permission_gets_the_first_result(world, users, kee
     assert put(2) == DENIED and ask(world, RANGE, ann, key=b"z").kvs[0].version == 2
 
 
-def test_older_members_get_no_command_that_they_do_not_know(world):
-    world.open["orders"] = OpenKeyspace(world.local.host, KEYSPACE, world.local.groups, SECOND, lambda: VERSION_11)
+def test_older_members_get_no_command_that_they_do_not_know():
+    world = ShardedWorld(VERSION_11)
     refusals = [
         *[ask(world, path) for path in (LEASE + "Grant", LEASE + "Revoke", LEASE + "TimeToLive", REGISTER, LOCK)],
         ask(world, TXN, success=[{"request_txn": {"failure": [{"request_put": {"key": b"k", "lease": 1}}]}}]),
@@ -195,7 +194,7 @@ def test_a_watch_that_requires_a_leader_can_begin_during_a_short_election_of_the
 def test_streams_need_no_leader_of_the_default_group_while_their_keyspace_works(world):
     def pass_timeout():
         for _ in range(6):
-            world.host.pass_time(world.member.leader_timeout // 4)
+            world.clock.pass_time(world.member.leader_timeout // 4)
             world.member.expire_calls(world.host.clock.now())
             wait(world)
 
@@ -240,8 +239,11 @@ def test_a_streamed_range_ends_with_its_permission(world, users, monkeypatch):
     stream = world.stream(RANGE + "Stream", etcd.RangeRequest(key=b"k", range_end=b"l"), token=ann, **ORDERS)
     stream.call.half_close()
     while not stream.heard:
-        world.settle()
-    ask(world, REVOKE, root, role="ab", key=b"k", range_end=b"l")
+        world.disk.finish()
+        world.clock.pass_time(SECOND // 1000)
+        world.deliver()
+    world.call(REVOKE, METHODS[REVOKE].request(role="ab", key=b"k", range_end=b"l"), token=root, **ORDERS)
+    world.engine.decide()
     assert stream.outcome is None or stream.outcome.status
     while stream.outcome is None:
         world.settle()

@@ -2,31 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgspec
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_WATCH
 from ostraka.database.commands import Put, encode
+from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Request
-from ostraka.model.signing import Transcript
+from ostraka.model.signing import Transcript, domain
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.keys import NodeKey, is_valid_signature
+from ostraka.transport.keys import is_valid_signature
 
-from .scripted import ME, World
+from .scripted import CLUSTER, World
+
+DOMAIN = domain(CLUSTER, DEFAULT_GROUP)
 
 
 @pytest.fixture
 def world() -> World:
-    world = World()
-    key = NodeKey(Ed25519PrivateKey.generate())
-    group: Any = world.group
-    group.signer = key
-    group.members = msgspec.structs.replace(group.members, keys=((ME, key.public),))
-    return world
+    return World(byzantine=True)
 
 
 def put(world: World, key: bytes, value: bytes) -> None:
@@ -40,16 +34,16 @@ def test_each_message_of_a_watch_is_signed_with_its_position(world: World) -> No
     stream = world.stream(SIGNED_WATCH, ask)
     for value in (b"1", b"2"):
         put(world, b"k", value)
-    public = world.group.members.keys[0][1]
+    public = world.group.meta.members.keys[0][1]
     responses = [etcd.WatchResponse.FromString(signed.reply) for signed in stream.heard]
     assert [[event.kv.value for event in each.events] for each in responses] == [[], [b"1"], [b"2"]]
     transcript, without = Transcript(), Transcript()
     transcript.add(ask.SerializeToString())
     without.add(ask.SerializeToString())
     for number, signed in enumerate(stream.heard):
-        assert is_valid_signature(public, transcript.add(signed.reply), signed.signature)
+        assert is_valid_signature(public, DOMAIN + transcript.add(signed.reply), signed.signature)
         if number:
-            assert not is_valid_signature(public, without.add(signed.reply), signed.signature), (
+            assert not is_valid_signature(public, DOMAIN + without.add(signed.reply), signed.signature), (
                 "the first message is left out"
             )
 

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import SimpleNamespace
 
 from ostraka.api import etcd
 from ostraka.backup import bbolt
+from ostraka.database import commands as c
+from ostraka.model.buckets import ValueType
 from ostraka.server.services.cluster import snapshot
 from ostraka.transport.http2.errors import Status
 
-from .scripted import Listening, World
+from .scripted import ME, URLS, Listening, World
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 DATA = b"".join(bbolt.write(lambda: [(b"key", [(b"%06d" % number, bytes(1000)) for number in range(3000)])]))
@@ -50,7 +51,7 @@ class Backups(World):
         listening = self.stream(SNAPSHOT, etcd.SnapshotRequest())
         listening.call.half_close()
         self.deliver()
-        self.host.turn()
+        self.clock.turn()
         return listening
 
 
@@ -72,18 +73,18 @@ def test_a_backup_is_sent_with_the_number_of_remaining_bytes():
 def test_a_linearizable_backup_waits_for_a_read_index():
     world = Backups()
     world.call(SNAPSHOT, etcd.SnapshotRequest(), **{"ostraka-consistency": "linearizable"})
-    world.host.turn()
+    world.clock.turn()
     assert not world.sources
-    world.group.reads.pop()(None)
-    world.host.turn()
+    world.engine.reads.pop()(None)
+    world.clock.turn()
     assert world.sources
 
 
 def test_a_backup_names_the_keyspaces_that_it_lacks():
     world = Backups()
-    names = [SimpleNamespace(name=name) for name in ("orders", "stock")]
-    world.member.keyspaces = SimpleNamespace(known=lambda: names)
-    world.member.buckets = SimpleNamespace(known=lambda: SimpleNamespace(buckets=[SimpleNamespace(name="cart")]))
+    keyspaces = [c.CreateKeyspace(name, 1, (), (ME,)) for name in ("orders", "stock")]
+    cart = c.CreateBucket("cart", ValueType.ADD_WINS_SET, 1, 1, 1, 1, True, (ME,))
+    world.execute(c.InitialMembers(((ME, (URLS[ME],)),)), c.ClusterVersion(c.COMMAND_VERSION), *keyspaces, cart)
     listening = world.ask()
     world.sources[0].send(DATA)
     world.sources[0].end("")
@@ -104,7 +105,7 @@ def test_a_slow_client_pauses_the_backup_and_a_silent_one_ends_it():
     source.send(DATA[: 2 * snapshot.MAX_UNREAD_BYTES])
     for _ in range(10):
         assert not source.stopped
-        world.host.pass_time(snapshot.IDLE_TIMEOUT // 10)
+        world.clock.pass_time(snapshot.IDLE_TIMEOUT // 10)
     assert source.stopped
     world.deliver()
     assert listening.outcome is not None and listening.outcome.status == Status.DEADLINE_EXCEEDED

@@ -117,14 +117,14 @@ def test_only_transactions_with_writes_go_through_the_log():
     world = filled(b"a")
     reads = etcd.TxnRequest(success=[get(b"a"), txn(get(b"a"))], failure=[get(b"b")])
     outcomes = world.call(TXN, reads)
-    assert (len(world.group.proposed), len(world.group.reads), outcomes) == (0, 1, [])
-    world.group.decide()
+    assert (len(world.engine.proposed), len(world.engine.reads), outcomes) == (0, 1, [])
+    world.engine.decide()
     world.deliver()
     reply = etcd.TxnResponse.FromString(outcomes[0].body)
     assert reply.header.revision == 2 and reply.responses[1].response_txn.responses[0].response_range.count == 1
     writes = etcd.TxnRequest(success=[get(b"a")], failure=[delete(b"nothing")])
     world.call(TXN, writes)
-    assert (len(world.group.proposed), len(world.group.reads)) == (1, 0)
+    assert (len(world.engine.proposed), len(world.engine.reads)) == (1, 0)
 
 
 def test_a_transaction_is_serializable_only_if_all_its_reads_are():
@@ -141,7 +141,7 @@ def test_a_transaction_is_serializable_only_if_all_its_reads_are():
     ):
         world = filled(b"a")
         outcomes = world.call(TXN, etcd.TxnRequest(compare=compare, success=success, failure=failure))
-        assert len(outcomes) == at_once and len(world.group.reads) == (not at_once), (success, failure)
+        assert len(outcomes) == at_once and len(world.engine.reads) == (not at_once), (success, failure)
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ def test_an_error_of_a_limit_has_the_numbers_in_a_trailer():
         text, numbers = detail(world, path, request)
         assert text == "etcdserver: request is too large" and str(len(request.SerializeToString())) in numbers
         assert "1000" in numbers
-    assert not world.group.proposed
+    assert not world.engine.proposed
     world.decided(TXN, etcd.TxnRequest(success=[get(b"k")] * 3))
 
 
@@ -211,7 +211,7 @@ def test_errors_of_the_group_and_a_missing_leader_are_reported(path, request_):
     ):
         world = World()
         outcomes = world.call(path, request_)
-        world.group.refuse(error)
+        world.engine.refuse(error)
         world.deliver()
         assert [(outcome.status, outcome.message) for outcome in outcomes] == [(Status.UNAVAILABLE, text)]
         assert world.member.pending_calls == {}
@@ -232,6 +232,7 @@ def physical(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[Any]]:
     """A compaction whose caller waits until the rows are removed, which takes several steps."""
     monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 2)
     monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_COMMAND", 3)
+    monkeypatch.setattr("ostraka.server.tasks.sweeps.IDLE_SWEEPS", 1)
     world = filled(*[b"k"] * 20)
     return world, world.call(COMPACT, etcd.CompactionRequest(revision=21, physical=True))
 
@@ -239,8 +240,8 @@ def physical(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[Any]]:
 def steps(world: World, most: int) -> int:
     """Commit one step after another, and return their number."""
     taken = 0
-    while world.group.proposed and taken < most:
-        world.group.decide()
+    while world.engine.proposed and taken < most:
+        world.engine.decide()
         world.deliver()
         taken += 1
     return taken
@@ -259,7 +260,7 @@ def test_a_physical_compaction_pauses_after_a_step_during_which_clients_wrote(ph
     world, outcomes = physical
     world.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"other"))
     assert steps(world, 99) == 2 and outcomes == []
-    world.host.pass_time(BUSY_SWEEP_INTERVAL)
+    world.clock.pass_time(BUSY_SWEEP_INTERVAL)
     steps(world, 99)
     assert [outcome.status for outcome in outcomes] == [0]
 
@@ -267,12 +268,12 @@ def test_a_physical_compaction_pauses_after_a_step_during_which_clients_wrote(ph
 def test_each_step_of_a_physical_compaction_has_its_own_timeout(physical):
     world, outcomes = physical
     for _ in range(3):
-        world.host.time += REQUEST_TIMEOUT - 1
-        world.member.expire_calls(world.host.time)
+        world.clock.time += REQUEST_TIMEOUT - 1
+        world.member.expire_calls(world.clock.time)
         steps(world, 1)
     assert outcomes == []
-    world.host.time += REQUEST_TIMEOUT
-    world.member.expire_calls(world.host.time)
+    world.clock.time += REQUEST_TIMEOUT
+    world.member.expire_calls(world.clock.time)
     world.deliver()
     assert [outcome.message for outcome in outcomes] == ["etcdserver: request timed out"]
     assert steps(world, 99) == 1, "without a caller no further steps are proposed"
@@ -282,8 +283,8 @@ def test_a_physical_compaction_stops_when_its_client_disconnects(physical):
     world, _ = physical
     steps(world, 1)
     world.server.lost("the client is gone")
-    world.group.decide()
-    assert world.group.proposed == [] and world.member.pending_calls == {}
+    world.engine.decide()
+    assert world.engine.proposed == [] and world.member.pending_calls == {}
 
 
 @pytest.mark.parametrize("nested", [False, True])

@@ -94,14 +94,14 @@ def world() -> World:
 
 def do(world: World, command: Any) -> None:
     world.group.propose(Request(encode(command)), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
 
 
 def turned(world: World) -> None:
     """Run turns until there is no more work."""
     world.deliver()
-    while world.host.soon:
-        world.host.turn()
+    while world.clock.soon:
+        world.clock.turn()
         world.deliver()
 
 
@@ -262,16 +262,16 @@ def test_idle_watches_get_progress_notifications(world):
     stream.create(b"m")
     put(world, b"k", b"v")
     stream.take()
-    world.host.pass_time(660 * SECOND)
+    world.clock.pass_time(660 * SECOND)
     assert stream.taken() == ["1 at 2"]
-    world.host.pass_time(500 * SECOND)
+    world.clock.pass_time(500 * SECOND)
     assert stream.taken() == []
-    world.host.pass_time(160 * SECOND)
+    world.clock.pass_time(160 * SECOND)
     assert sorted(stream.taken()) == ["0 at 2", "1 at 2"]
     stream.call.cancel()
     turned(world)
-    world.host.pass_time(660 * SECOND)
-    assert all(timer.when > world.host.time for timer in world.host.timers), "the timers of a stream end with it"
+    world.clock.pass_time(660 * SECOND)
+    assert all(timer.when > world.clock.time for timer in world.clock.timers), "the timers of a stream end with it"
 
 
 def test_ended_watches_get_no_progress_notifications(world):
@@ -279,15 +279,15 @@ def test_ended_watches_get_no_progress_notifications(world):
     stream.create(b"k", progress_notify=True)
     stream.call.pause()
     fill(world, 3 * MAX_STREAM_BYTES)
-    world.host.pass_time(660 * SECOND)
-    world.host.pass_time(660 * SECOND)
+    world.clock.pass_time(660 * SECOND)
+    world.clock.pass_time(660 * SECOND)
     do(world, Compact(world.watch.watchers.revision))
     stream.call.resume()
     assert stream.taken()[-1].startswith("0 at 0 | canceled | compacted")
 
 
 def test_progress_notifications_have_a_minimal_interval():
-    assert World(progress_every=1).watch.progress_interval == MIN_PROGRESS_INTERVAL
+    assert World(watch_progress_interval=1).watch.progress_interval == MIN_PROGRESS_INTERVAL
 
 
 def fill(world: World, size: int) -> None:
@@ -425,7 +425,7 @@ def test_a_stream_ends_when_its_member_meets_another_history(world):
 
 
 def test_a_learner_refuses_watches(world):
-    world.group.members = Members((OTHER,), learners=(ME,))
+    world.engine.assume(Members((OTHER,), learners=(ME,)))
     stream = Stream(world)
     assert stream.outcome is not None
     assert (stream.outcome.status, stream.outcome.message) == (9, "etcdserver: rpc not supported for learner")
@@ -453,9 +453,9 @@ def test_watches_continue_after_an_installed_snapshot(world):
 def test_an_unreadable_state_stops_the_member(world):
     stream = Stream(world)
     put(world, b"k")
-    world.group.broken = Corruption("the table is damaged")
+    damage = world.damage_state(Corruption("the table is damaged"))
     stream.create(b"k", start_revision=1)
-    assert stream.take() == [] and world.member.failed is world.group.broken
+    assert stream.take() == [] and world.member.failed is damage
 
 
 def test_watches_and_events_are_counted(world):

@@ -38,15 +38,14 @@ WRITES = {
 @pytest.fixture
 def world():
     made = ShardedWorld()
-    made.host.attempt = lambda act: act()
     made.decided(f"{LEASE}Grant", etcd.LeaseGrantRequest(ID=7, TTL=60), **ORDERS)
     return made
 
 
 def set_alarm(world, raised):
     """The groups of the keyspace make no step meanwhile."""
-    world.group.apply_together([Request(c.encode(c.SetAlarm(9, AlarmKind.CORRUPT, raised)))])
-    world.host.turn()
+    world.engine.apply_together([Request(c.encode(c.SetAlarm(9, AlarmKind.CORRUPT, raised)))])
+    world.clock.turn()
 
 
 def test_all_writes_are_refused_until_the_alarm_ends_and_reads_are_not(world):
@@ -62,14 +61,14 @@ def test_all_writes_are_refused_until_the_alarm_ends_and_reads_are_not(world):
 
 def test_an_alarm_is_confirmed_once_earlier_writes_have_ended_and_it_is_durable(world):
     flushes, fence = [], world.member.fence
-    world.host.flush = flushes.append
+    world.store.flush = flushes.append
     put, lock = [world.call(path, WRITES[path], **ORDERS) for path in (PUT, LOCK)]
     set_alarm(world, True)
     assert not (put or flushes)
     assert not world.finish(put).status and "CORRUPT" in world.finish(lock).trailers["ostraka-detail"]
-    world.host.pass_time(CHECK_INTERVAL)
+    world.clock.pass_time(CHECK_INTERVAL)
     assert fence.confirmed == ()
-    flushes.pop()()
+    flushes.pop()(None)
     assert fence.confirmed == (9,)
     set_alarm(world, False)
     assert fence.confirmed == ()

@@ -28,7 +28,7 @@ def grant(world: World, role: str, kind: int, key: bytes, end: bytes = b"", toke
 def enable(world: World) -> str:
     """Enable authentication, with the user `ann`, who may read and write from `a` to `c`. Returns root's token."""
     world.group.propose(Request(encode(ClusterVersion(11))), lambda reply, error: None)
-    world.group.decide()
+    world.engine.decide()
     world.member.access.passwords.cost = 4
     for user, role in (("root", "root"), ("ann", "ab")):
         administer(world, "UserAdd", name=user, password="p")

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import random
-
 from ostraka.consensus.raft import RAFT
 from ostraka.database.commands import COMMAND_VERSION, Keyspace
 from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
-from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.routes import Routes
@@ -21,6 +18,7 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Signal, Start, Together, Wait
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
+from tests.node.in_memory import make_node
 from tests.node.scripted import ManualClock, ManualDisk, ManualNetwork
 
 LEDGER = LEFT = 2
@@ -31,26 +29,25 @@ RANGES = {LEFT: KeyRange(b"", b"m"), RIGHT: KeyRange(b"m", b"")}
 KEYSPACE = Keyspace("orders", 1, LEDGER, (LEFT, RIGHT), (b"m",), (1,))
 
 
+def _host_of_the_groups() -> Host:
+    """A node whose catalog lacks the keyspace. It runs no clean-up, which would disturb the test's own."""
+    clock, members = ManualClock(), Members((1,))
+    parts = clock, ManualDisk(), MemoryStore(clock.call_soon), ManualNetwork()
+    host = make_node(Identity(7, 1, 100), members, {1: "http://1"}, *parts).host
+    for group, machine in machines(KEYSPACE).items():
+        host.open_group(group, RAFT, machine, members, Settings())
+    host.start()
+    return host
+
+
 class LocalKeyspace:
     """One node with all groups of a keyspace. `run` lets time pass until a work has ended."""
 
-    def __init__(self) -> None:
-        self.clock, self.disk = ManualClock(), ManualDisk()
-        self.host = Host(
-            identity=Identity(7, 1, 100),
-            clock=self.clock,
-            disk=self.disk,
-            store=MemoryStore(self.clock.call_soon),
-            network=ManualNetwork(),
-            dice=random.Random(1),
-            addresses={1: "http://1"},
-            upkeep=FlushPolicy(),
-        )
-        self.groups = {
-            group: self.host.open_group(group, RAFT, machine, Members((1,)), Settings())
-            for group, machine in machines(KEYSPACE).items()
-        }
-        self.host.start()
+    def __init__(self, host: Host | None = None) -> None:
+        """`host`: that of a node which has opened the keyspace."""
+        self.host = host or _host_of_the_groups()
+        self.clock, self.disk = self.host.clock, self.host.disk
+        self.groups = {group: self.host.groups[group] for group in RANGES}
         checks = GroupChecks(self.host, KEYSPACE, lambda: COMMAND_VERSION, self._run_check)
         checks.begin(RIGHT)
         routes = Routes(self.host, LEDGER, 5 * SECOND, lambda: COMMAND_VERSION, lambda _: (), checks)
@@ -60,7 +57,9 @@ class LocalKeyspace:
         self._run = self.runner.run
         self.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 1)
         self.syncs = 0
-        self.advance(3 * SECOND)  # Elect leaders.
+        self.clock.run()
+        while self.disk.waiting or not all(group.applied for group in self.groups.values()):  # Elect leaders.
+            self.turn()
         self.proposed = []  # All commands since then, in their order.
         for group in self.groups.values():
             group.observers.append(self._record)
@@ -83,13 +82,14 @@ class LocalKeyspace:
         while self.clock.time < end:
             self.turn()
 
-    def turn(self):
+    def turn(self, longest=SECOND):
         """End the syncs that are in progress, or else let time pass until the next timer."""
         if self.disk.waiting:
             self.syncs += 1
             self.disk.finish()
         else:
-            self.clock.advance(min(timer.when for timer in self.clock.timers if timer.callback))
+            due = [timer.when for timer in self.clock.timers if timer.callback]
+            self.clock.advance(min([*due, self.clock.time + longest]))
         self.clock.run()
 
     def start(self, work):

@@ -49,7 +49,7 @@ async def serving() -> AsyncIterator[tuple[Port, GzipClient]]:
 
     async def decide() -> None:
         while True:
-            port.world.group.decide()
+            port.world.engine.decide()
             await asyncio.sleep(0.001)
 
     async with a_port() as port:

@@ -106,12 +106,11 @@ class Keyspaces:
 
     def create(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Create a sharded keyspace."""
-        yield from wait_for_version(rpc, self._is_too_early)
-        group = self.member.group
         if not ask.sharded:
             return NOT_SHARDED
-        if group.byzantine:
+        if self.member.group.byzantine:
             return NO_KEYSPACES_WITH_PBFT
+        yield from wait_for_version(rpc, self._is_too_early)
         if self._is_too_early():
             return NO_KEYSPACES_YET
         _check_split_keys(ask.splits)

@@ -28,6 +28,8 @@ LEAVE_DELAY: Final[Duration] = 3 * SECOND
 LEAVE_CHECK_INTERVAL: Final[Duration] = SECOND // 4
 """Time between two checks that groups of keyspaces still need a removed member."""
 
+_FROM_PROVEN_MEMBERS: Final = wire.AskChunk, wire.CheckDisk, wire.DiskChecked, wire.Probe, wire.Report, wire.Witnessed
+
 
 class Links:
     """The host's end of the network. Implements `Receiver`."""
@@ -46,10 +48,12 @@ class Links:
         self._addresses: dict[NodeId, str] = {}  # The members that the network was last told to connect.
         self._needed: Final[set[NodeId]] = set()
         self._is_leaving = False
+        self._distrusts = False  # True if members may lie.
 
     def start(self, directory: Directory | None) -> None:
         """Start the network. Without a directory, only the initial addresses are known."""
         self.directory = directory or self.directory
+        self._distrusts = any(group.byzantine for group in self._groups.values())
         self._host.network.start(self)
 
     def need(self, node: NodeId) -> None:
@@ -107,6 +111,9 @@ class Links:
             return
         try:
             said = wire.decode_frame(frame)
+            if self._distrusts and not self._may_use(sender, said):
+                self._host.metrics.messages_discarded += 1
+                return
             if isinstance(said, (wire.Calls, wire.Answers)):
                 if not self._host.suspension:
                     self.calls.received(sender, said)
@@ -131,10 +138,18 @@ class Links:
                 and (group := self._groups.get(said.group)) is not None
             ):
                 group.snapshots.received(sender, said, group.meta)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self._host.metrics.frames_undecodable += 1
         except StorageError as failure:  # The store has failed while a piece of a snapshot was read or written.
             self._host.fail(failure)
+
+    def _may_use(self, sender: NodeId, said: wire.AnyFrame) -> bool:
+        """The rule for senders that may lie. Frames of keyspaces would let them act under the id of another member."""
+        if type(said) is wire.ConsensusMessage or isinstance(said, (wire.Chunk, wire.NoChunk)):
+            return True  # Their receivers check certificates.
+        if sender in dict(self._groups[DEFAULT_GROUP].status().members.keys):
+            return isinstance(said, _FROM_PROVEN_MEMBERS)
+        return isinstance(said, wire.DiskChecked) and not said.refusal  # An unknown id has proven no key.
 
     def _deliver(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> None:
         """Pass on a message, unless it is for an earlier or a later replica of its group on this node."""

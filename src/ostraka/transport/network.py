@@ -83,6 +83,19 @@ class Network(Protocol):
         """Write the frames of `send` now, and not only at the end of the event loop's turn."""
 
 
+class PeerKeys(Protocol):
+    """The keys of members that may lie."""
+
+    def sign(self, statement: bytes) -> bytes:
+        """This member's signature."""
+
+    def has_signed(self, peer: NodeId, statement: bytes, signature: bytes) -> bool | None:
+        """True if the signature is this peer's. None: its key is not known."""
+
+    def are_required(self) -> bool:
+        """False while members may run earlier releases, which sign no handshake."""
+
+
 class Refusals(Protocol):
     """Proves the refusals that end their receiver. A statement is made by `wire.refusal_statement`."""
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from ostraka.model.ids import NodeId
-from ostraka.transport.network import Gate, Network, Refusals
+from ostraka.transport.network import Gate, Network, PeerKeys, Refusals
 from ostraka.transport.peer_traffic import PeerTraffic
 from ostraka.transport.wire import Roster
 
@@ -21,6 +21,7 @@ class PeerNetwork(Network, Protocol):
     """The network of a `ServerNode`. The node sets these attributes, which decide the handshakes."""
 
     gate: Gate | None
+    keys: PeerKeys | None  # None: members don't lie.
     refusals: Refusals
     was_removed: Callable[[NodeId], bool]  # True if a node was removed from the cluster permanently.
     disk_conflict: Callable[[NodeId, int], str]  # The refusal if another disk is registered for a node; otherwise "".

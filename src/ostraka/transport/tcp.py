@@ -30,7 +30,8 @@ from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal
 from ostraka.transport.join_query import open_for_client, probe
 from ostraka.transport.keepalive import Keepalive
-from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.key_proof import KeyProof
+from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_network import TellRoster, TunnelOpened
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
@@ -45,6 +46,7 @@ MAX_RETRY_DELAY: Final = 1.0  # The longest delay between two attempts, in secon
 RESTART_RETRY_DELAY: Final = 0.2  # The same while the peer's port is closed: its process may be restarting.
 MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of peers whose problems are logged, to save memory and disk space.
 MAX_UNIDENTIFIED: Final = 256  # Maximum accepted connections without a valid hello. One more closes the oldest.
+MAX_STRANGER_LINKS: Final = 64  # With PBFT: links to ids of a newer configuration, which anybody can invent.
 REFUSAL_DELAY: Final = 1.0  # Seconds before a refused connection is closed, so that callers can't repeat quickly.
 CONNECT_BACK_DELAY = 2.0  # Seconds without a connection after which the member with the higher id connects.
 REDIAL_ATTEMPTS: Final = 3  # A dying process may still accept a connection, just before its port closes.
@@ -83,6 +85,7 @@ class TcpNetwork:
         self.gate: Gate | None = None  # None before this node has a state.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False
         self.refusals: Refusals = TrustedRefusals()
+        self.keys: PeerKeys | None = None
         self.data_node_url: Callable[[NodeId], str] = lambda node: ""
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
@@ -130,6 +133,7 @@ class TcpNetwork:
         unknown = [link for link in self._links.values() if link.peer not in others]
         changed |= {each.peer for each in unknown if not each.has_newer_configuration or self.was_removed(each.peer)}
         changed |= {each.peer for each in self._links.values() if each.find_wrong_host(others.get(each.peer, ""))}
+        changed |= {each.peer for each in self._links.values() if each.proof is not None and each.proof.refusal()}
         self.members = others
         for key in sorted(key for key in self._connecting if key[0] in changed):
             self._connecting.pop(key).cancel()
@@ -350,6 +354,9 @@ class TcpNetwork:
         if link.channel == Channel.CONSENSUS and link.peer in self._unreported:
             self._report_down(link.peer)
         self._links[key] = link
+        strangers = [each for each in self._links.values() if each.peer not in self.members]
+        for oldest in strangers[:-MAX_STRANGER_LINKS] if self.keys is not None else ():
+            oldest.close()
         self.log_problem(link.name, "")
         if link.channel == Channel.CONSENSUS and self.receiver is not None:
             self.receiver.link_up(link.peer)
@@ -422,6 +429,7 @@ class _Connection(asyncio.Protocol):
         self.established = False  # True after the handshake.
         self._established_at = 0.0  # By the loop's clock.
         self._handshake_ended: Final = asyncio.Event()
+        self.proof: Final = None if network.keys is None else KeyProof(network.keys, network.hello.member, expected)
         self.has_tls = False
         self.peer_life: int | None = None  # See `Greeting`.
         self.peer_redials = False  # See `Hello.redials`.
@@ -489,6 +497,8 @@ class _Connection(asyncio.Protocol):
 
         Otherwise each member might keep another of the two connections, and both would be closed.
         """
+        if self.proof is not None and newer.proof is not None and self.proof.is_proven() != newer.proof.is_proven():
+            return self.proof.is_proven()  # An impostor can claim to run an earlier release.
         crossed = self.is_caller != newer.is_caller and newer._established_at < self._established_at + CROSSING_TIME
         return crossed and self.peer_redials and self.is_caller == (self.network.hello.member < self.peer)
 
@@ -602,13 +612,13 @@ class _Connection(asyncio.Protocol):
                 hello = wire.decode_client_hello(frame)
             else:
                 hello = wire.decode_peer_hello(frame)
-        except (msgspec.DecodeError, msgspec.ValidationError):
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return self._refuse("this is not an Ostraka peer port")
         if hello.channel == wire.NEWCOMER and not self.is_caller:
             return self._answer_newcomer(hello)
         if hello.member in self.network.members:
             self.name = self.network.members[hello.member] or f"member {hello.member:x}"
-        gate, greeting = self.network.gate, hello.greeting if isinstance(hello, wire.PeerHello) else None
+        gate, greeting = self.network.gate, self._believed_greeting(hello)
         if gate is not None and (objection := self._ask_gate(gate, hello, greeting)):
             reason = wire.OBJECTIONS[objection].format(member=hello.member, disk=hello.disk)
             return self._refuse(reason, self._own_hello(objection))
@@ -638,6 +648,14 @@ class _Connection(asyncio.Protocol):
             gate.linked(self.peer, greeting)
         self.network.add_link(self)
         return not self.is_closed_here
+
+    def _believed_greeting(self, hello: Hello) -> Greeting | None:
+        """The greeting of a hello, unless another member may have sent it."""
+        if self.proof is not None:
+            self.proof.note(hello)
+            if hello.cluster == self.network.hello.cluster and not self.proof.is_proven():
+                return None
+        return hello.greeting if isinstance(hello, wire.PeerHello) else None
 
     def _establish(self, peer: Hello) -> None:
         """End the handshake, and use the features that the peer has."""
@@ -698,6 +716,8 @@ class _Connection(asyncio.Protocol):
             return f"{hello.member:x} is not a member of this cluster"
         if self.is_caller and hello.member != self.peer:
             return f"member {self.peer:x} was called, and {hello.member:x} answered: compare the peer URLs"
+        if self.proof is not None and not self.proof.may_be_probe(hello) and (reason := self.proof.refusal()):
+            return reason
         return self._find_wrong_host_of(hello.member)
 
     def _find_wrong_host_of(self, node: NodeId) -> str:
@@ -767,6 +787,8 @@ class _Connection(asyncio.Protocol):
 
     def _send_hello(self, refusal: str, hello: Hello | None = None) -> None:
         hello = msgspec.structs.replace(hello or self._own_hello(), channel=int(self.channel), refusal=refusal)
+        if self.proof is not None and isinstance(hello, wire.PeerHello):
+            hello = self.proof.sign(hello)
         self._write(wire.encode(hello))
 
     def _write(self, frame: bytes) -> None:

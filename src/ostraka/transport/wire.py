@@ -83,6 +83,8 @@ class PeerHello(Hello, frozen=True):
 
     greeting: Greeting | None = None
     objection: Objection = Objection.NONE  # With a refusal.
+    nonce: bytes = b""  # Only with PBFT, like the signature: see `key_proof`.
+    signature: bytes = b""
 
 
 FOR_CLIENT: Final = 0xFE

@@ -25,6 +25,7 @@ from ostraka.errors import (
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId
 from ostraka.model.requests import Members as Configuration
 from ostraka.node.admission.gate import PeerGate
+from ostraka.node.admission.peer_keys import MemberKeys
 from ostraka.node.catalog.directory import CatalogDirectory, Directory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
@@ -171,7 +172,7 @@ class ServerNode:
         network.has_registered_disk = partial(has_registered_disk, host, group)
         network.was_removed = partial(was_removed, host, group)
         if group.byzantine:
-            network.refusals = SignedRefusals(group)
+            network.refusals, network.keys = SignedRefusals(group), MemberKeys(group)
         if self.config.peer_tls_upgrade and self.lifecycle is not None:
             self.lifecycle.has_only_tls = network.has_only_tls
         if network.was_removed(host.identity.member):
@@ -193,7 +194,10 @@ class ServerNode:
             roster = wire.Roster(listed, self._initial_keys)
             tell(msgspec.structs.replace(roster, signature=self.group.signer.sign(wire.roster_statement(roster))))
 
-        self.group.read_index(ready)
+        if self.group.byzantine and not self.group.leader and self.group.status().configured:
+            ready(None)  # The quorum may need the very member that asks, if that has replaced a voter.
+        else:
+            self.group.read_index(ready)
 
     def _make_services(self) -> None:
         config, platform, checks = self.config, self._platform, self.config.corruption_checks

@@ -7,6 +7,7 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any
+from urllib.parse import quote
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
@@ -24,7 +25,7 @@ from ostraka.database import error_messages
 from ostraka.errors import OstrakaError
 from ostraka.model.requests import KEY_BYTES
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER
-from ostraka.server.services.cluster.service import KEY
+from ostraka.server.services.cluster.service import KEY, REPLACES
 from ostraka.text import printable
 from ostraka.transport.urls import listen_url
 
@@ -52,13 +53,35 @@ def add(arguments: Sequence[str]) -> int:
     parser.add_argument("name", help="name of the member, as in its flag --name")
     _add_urls(parser)
     parser.add_argument("--learner", action="store_true", help="keep it a learner until `ostraka member promote`")
-    parser.conflict_handler = "resolve"  # Here, the key of a client certificate is only `--cert-key`.
-    parser.add_argument_group("PBFT").add_argument(  # Only groups that are made now get the handler.
-        "--key", type=_public_key, help="its public key, from `ostraka keys add`; it stays a learner"
-    )
+    _add_key(parser, "its public key, from `ostraka keys add`; it stays a learner", required=False)
     options = parser.parse_args(arguments)
-    request = etcd.MemberAddRequest(peerURLs=options.peer_urls, isLearner=options.learner)
-    metadata = ((KEY, options.key),) if options.key else ()
+    return _add(options, options.learner, [(KEY, options.key)] if options.key else [])
+
+
+def replace(arguments: Sequence[str]) -> int:
+    """Run `ostraka member replace MEMBER --peer-urls URL,… --key KEY`. Returns the exit code."""
+    parser = command_parser(
+        "member replace",
+        "Swap a member of a PBFT cluster for a new one with a new key, in one change. It may keep the name and URLs.",
+        ["--cert-key"],
+    )
+    parser.add_argument("member", help="the old member's name, or its id from `ostraka members`")
+    parser.add_argument("--name", help="name of the new member; default: the same as `member`")
+    _add_urls(parser)
+    _add_key(parser, "the new public key", required=True)
+    options = parser.parse_args(arguments)
+    options.name = options.name or options.member
+    return _add(options, False, [(KEY, options.key), (REPLACES, quote(options.member, errors="replace"))])
+
+
+def _add_key(parser: argparse.ArgumentParser, text: str, required: bool) -> None:
+    parser.conflict_handler = "resolve"  # Here, the key of a client certificate is only `--cert-key`.
+    # Only groups that are made now get the handler.
+    parser.add_argument_group("PBFT").add_argument("--key", type=_public_key, required=required, help=text)
+
+
+def _add(options: argparse.Namespace, is_learner: bool, metadata: Sequence[tuple[str, str]]) -> int:
+    request = etcd.MemberAddRequest(peerURLs=options.peer_urls, isLearner=is_learner)
 
     def lines(reply: Any) -> list[str]:
         peers = [f"{each.name or options.name}={url}" for each in reply.members for url in each.peerURLs]

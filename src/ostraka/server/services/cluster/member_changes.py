@@ -19,7 +19,18 @@ from msgspec.structs import replace
 
 from ostraka.database import error_messages
 from ostraka.database.cluster.members import MembershipStatus, signer_id
-from ostraka.database.commands import AddMember, Command, Failure, Node, UpdateMember, UpdateNode, decode_reply, encode
+from ostraka.database.commands import (
+    VERSION_13,
+    AddMember,
+    Command,
+    Failure,
+    Node,
+    ReadStatus,
+    UpdateMember,
+    UpdateNode,
+    decode_reply,
+    encode,
+)
 from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Members, Request
@@ -48,7 +59,8 @@ TOO_MANY_LEARNERS: Final[Refusal] = (Status.FAILED_PRECONDITION, "etcdserver: to
 MIN_BYZANTINE_VOTERS: Final = 4
 TOO_FEW_VOTERS: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
-    f"ostraka: {MIN_BYZANTINE_VOTERS} voters are the fewest of whom one may lie: add another one first",
+    f"ostraka: {MIN_BYZANTINE_VOTERS} voters are the fewest of whom one may lie: add another one first, or use "
+    "`ostraka member replace`",
 )
 NO_KEY: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -73,6 +85,20 @@ URL_OF_ANOTHER_NODE: Final[Refusal] = (
     "give one of the nodes an unused URL; nothing was done",
 )
 UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
+NO_REPLACEMENT: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: one change replaces a member only with PBFT, after all voters have run this version: use `ostraka member "
+    "add` and `ostraka member remove`, with PBFT under another peer URL; nothing was done",
+)
+UNCLEAR_MEMBER: Final[Refusal] = (
+    Status.NOT_FOUND,
+    "ostraka: no member, or more than one, has this name or id: give an id from `ostraka members`; nothing was done",
+)
+NO_NEW_KEY: Final[Refusal] = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: the new member needs a key that no member has had, or it could vote twice: make one with `ostraka keys`; "
+    "nothing was done",
+)
 
 HANDOVER_TIMEOUT: Final[Duration] = 4 * SECOND
 """The time that a removal waits for the member's data of buckets, before it is refused."""
@@ -276,6 +302,56 @@ class MemberAddWithKey(MemberAdd):
     def target(self, view: MembershipView) -> Members:
         now = super().target(view)
         return Members(now.voters, now.learners, keys=tuple(sorted({*view.configuration.keys, (self.node, self.key)})))
+
+
+class MemberReplace(MemberAddWithKey):
+    """Swap a member of a PBFT cluster for one with a new key, which may have the same name and URLs.
+
+    The new member votes at once. Until it has started, it counts as a member that is down.
+    """
+
+    def __init__(
+        self, host: Host, group: Group, old: str, peer_urls: tuple[str, ...], key: bytes, answer: Answer
+    ) -> None:
+        """`old`: a name, or an id in hexadecimal digits. Each member looks it up itself, and trusts no other."""
+        super().__init__(host, group, peer_urls, key, answer)
+        self._wanted: Final = old
+        self._old: NodeId = 0
+
+    def _matching(self, view: MembershipView) -> list[NodeId]:
+        """An id has priority, since a faulty member can choose any name."""
+        by_id = [node for node in view.configuration.everyone() if f"{node:x}" == self._wanted.lower().lstrip("0")]
+        return by_id or [node for node, each in view.registrations.items() if each.member.name == self._wanted]
+
+    def objection(self, view: MembershipView) -> Refusal | None:
+        if not view.byzantine or self.group.query(ReadStatus()).cluster_version < VERSION_13:
+            return NO_REPLACEMENT
+        if len(self.key) != KEY_BYTES:
+            return NO_KEY
+        if len(found := self._matching(view)) != 1 or self._old not in (0, found[0]):
+            return UNCLEAR_MEMBER
+        self._old = found[0]
+        if self.key in dict(view.configuration.keys).values():
+            return NO_NEW_KEY
+        others = {node: place for node, place in view.addresses.items() if node != self._old}
+        if _is_taken(self.host, replace(view, addresses=others), self.peer_urls):
+            return PEER_URLS_EXIST
+        has_quorum = view.quorum(self.target(view).voters)(self.host.connected | {self.host.identity.member})
+        return None if has_quorum else UNHEALTHY
+
+    def is_done(self, view: MembershipView) -> bool:
+        return super().is_done(view) and (self._attempted or not self._matching(view))
+
+    def target(self, view: MembershipView) -> Members:
+        now = view.configuration
+        voters, learners = (
+            tuple(sorted([self.node if each == self._old else each for each in ids]))
+            for ids in (now.voters, now.learners)
+        )
+        return Members(voters, learners, keys=tuple(sorted([*view.without(self._old).keys, (self.node, self.key)])))
+
+    def is_done_by_own_removal(self) -> bool:
+        return self._old == self.host.identity.member and self.node in self.group.meta.members.everyone()
 
 
 class MemberRemove(MemberChange):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
+from urllib.parse import unquote
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
@@ -25,6 +26,7 @@ from ostraka.server.services.cluster.member_changes import (
     MemberChange,
     MemberPromote,
     MemberRemove,
+    MemberReplace,
     MemberUpdate,
 )
 from ostraka.server.tasks.member_lifecycle import membership_view
@@ -38,6 +40,8 @@ MakeChange = Callable[[ServerCall, Any, Answer], MemberChange]
 
 KEY: Final = "ostraka-key"
 """The metadata with a new member's public key, in hexadecimal digits."""
+REPLACES: Final = "ostraka-replaces"
+"""The metadata with the name or id of the member whose place a new one takes, quoted as in a URL."""
 
 
 class Cluster:
@@ -89,7 +93,8 @@ class Cluster:
         if isinstance(change, MemberAdd):
             [added] = [each for each in response.members if change.node == each.ID] or [None]
             added = added or etcd.Member(ID=change.node, peerURLs=change.peer_urls)
-            added.isLearner = change.learner  # As in etcd, the reply shows the role that was requested.
+            if not isinstance(change, MemberReplace):
+                added.isLearner = change.learner  # As in etcd, the reply shows the role that was requested.
             response.member.CopyFrom(added)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
@@ -97,8 +102,11 @@ class Cluster:
         host = self.member.host
         urls = _urls(ask.peerURLs)
         change: MemberAdd
-        if self.member.group.byzantine:
-            change = MemberAddWithKey(host, self.member.group, urls, _key(call.head.metadata.get(KEY, "")), answer)
+        key, old = _key(call.head.metadata.get(KEY, "")), call.head.metadata.get(REPLACES)
+        if old is not None:
+            change = MemberReplace(host, self.member.group, unquote(old), urls, key, answer)
+        elif self.member.group.byzantine:
+            change = MemberAddWithKey(host, self.member.group, urls, key, answer)
         else:
             node = identity.added_member_id(urls, host.dice.getrandbits(64))
             change = MemberAdd(host, self.member.group, node, urls, ask.isLearner, answer)

@@ -130,12 +130,13 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "events": Command("commands.admin.events.events", "list the recent events of the cluster on one time line"),
     "members": Command("commands.admin.member.members", "list the members of the cluster"),
     "member": Group(
-        "add, remove, update or promote a member",
+        "add, remove, replace, update or promote a member",
         {
             "add": Command(
                 "commands.admin.member.add", "add a member; then start it with --initial-cluster-state existing"
             ),
             "remove": Command("commands.admin.member.remove", "remove a member permanently"),
+            "replace": Command("commands.admin.member.replace", "swap a member of a PBFT cluster, or its key"),
             "update": Command("commands.admin.member.update", "change the peer URLs of a member"),
             "promote": Command(
                 "commands.admin.member.promote", "turn a learner that has caught up into a voting member"

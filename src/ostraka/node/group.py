@@ -551,7 +551,7 @@ class Group(Driver):
         self.signer.verify(effect.claims, lambda ok: self.add_event(events.Verified(effect.token, ok)))
 
     def _convict(self, effect: effects.Evidence) -> None:
-        self.signer.convict(effect, self.meta.members, self._host.disk, self._host.say)
+        self.signer.convict(effect, self.meta.members, self._host.disk)
 
     def _compact(self, effect: effects.Compact) -> None:
         self._log.wal.release(self.log_id, effect.below)

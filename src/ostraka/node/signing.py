@@ -40,7 +40,7 @@ class GroupSigner:
         self._signer: Final = signer
         self._domain: Final = domain(cluster, group)
         self._place: Final = (cluster, group)
-        self._convicted: Final[set[NodeId]] = set()
+        self.convicted: Final[set[NodeId]] = set()
 
     def sign(self, data: bytes) -> bytes:
         return self._signer.sign(self._domain + data)
@@ -48,10 +48,9 @@ class GroupSigner:
     def verify(self, claims: tuple[Claim, ...], answer: Callable[[bool], None]) -> None:
         self._signer.verify(tuple([(key, self._domain + data, signature) for key, data, signature in claims]), answer)
 
-    def convict(self, found: Evidence, members: Members, disk: Disk, say: Callable[[str], None]) -> None:
+    def convict(self, found: Evidence, members: Members, disk: Disk) -> None:
         """Store this proof, unless there is one against the same member already."""
         key = dict(members.keys).get(found.culprit)
-        if key is not None and found.culprit not in self._convicted:
-            self._convicted.add(found.culprit)
+        if key is not None and found.culprit not in self.convicted:
+            self.convicted.add(found.culprit)
             keep_proof(disk, Proof(found.culprit, key, *self._place, found.proof))
-            say(f"member {found.culprit:x} has broken the protocol: `ostraka evidence` shows the proof")

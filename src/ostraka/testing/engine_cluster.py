@@ -118,7 +118,7 @@ class EngineCluster:
 
     # Processes and disks.
 
-    def start(self, n: NodeId) -> None:
+    def start(self, n: NodeId, recovering_log: bool = False) -> None:
         member = self.members[n]
         assert member.engine is None and member.durable is not None
         member.state = member.durable
@@ -128,7 +128,14 @@ class EngineCluster:
         records = [self.record(self.encode(record)) for record in member.disk]
         dice: Dice = Random(self.random.getrandbits(64))
         member.engine = self.consensus.restore(
-            n, self.settings, dice, partial(sign_as, n), records, member.state[0], self.now + member.clock
+            n,
+            self.settings,
+            dice,
+            partial(sign_as, n),
+            records,
+            member.state[0],
+            self.now + member.clock,
+            recovering_log,
         )
         self.turn(member)
 
@@ -230,7 +237,7 @@ class EngineCluster:
                 self.install(member, effect)
             case effects.Compact():
                 self.compact(member, effect.below)
-            case effects.RoleChanged() | effects.Discarded() | effects.MembersActive():
+            case effects.RoleChanged() | effects.Discarded() | effects.MembersActive() | effects.LogRecovered():
                 self.seen.add(effect.reason if isinstance(effect, effects.Discarded) else type(effect).__name__)
             case _:
                 raise AssertionError(f"{effect} is not expected")

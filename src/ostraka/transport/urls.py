@@ -20,6 +20,17 @@ def endpoint(url: str) -> tuple[str, int]:
     return parts.hostname, parts.port
 
 
+def is_valid(url: str) -> bool:
+    """True if `endpoint` can read this URL. A faulty member may record any text as its own."""
+    if url.startswith((UNIX, UNIX_TLS)):
+        return url.isprintable()
+    try:
+        parts = urlsplit(url)
+        return url.isprintable() and parts.hostname is not None and parts.port is not None
+    except ValueError:
+        return False
+
+
 def server_name(url: str) -> str:
     """The host for which the certificate of the member at this URL must be valid."""
     host, _ = endpoint(url)

@@ -17,5 +17,13 @@ from ostraka.consensus.pbft.messages import PbftMessage, PbftRecord
 from ostraka.consensus.pbft.restore import restore
 from ostraka.model.engine import Consensus
 
-PBFT = Consensus(name="pbft", message=PbftMessage, record=PbftRecord, restore=restore, signs=True, can_wait=can_wait)
+PBFT = Consensus(
+    name="pbft",
+    message=PbftMessage,
+    record=PbftRecord,
+    restore=restore,
+    signs=True,
+    can_wait=can_wait,
+    can_recover_log=True,
+)
 """The entry points that a node uses to run PBFT."""

@@ -9,6 +9,8 @@ Evidence: tests/consensus/pbft/test_agreement.py, tests/consensus/test_engine_co
 
 from __future__ import annotations
 
+from typing import Final
+
 from ostraka.consensus.pbft import membership
 from ostraka.consensus.pbft.certificates import Equivocation, Kind, digest_of, no_op, prove, statement
 from ostraka.consensus.pbft.log import Slot
@@ -27,9 +29,13 @@ from ostraka.consensus.pbft.messages import (
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Primary
 from ostraka.model import effects
-from ostraka.model.ids import ClusterTime, Index, NodeId
+from ostraka.model.ids import SECOND, ClusterTime, Index, NodeId
 from ostraka.model.requests import Entry
 from ostraka.model.requests import Kind as EntryKind
+
+MAX_TIME_STEP: Final = 10 * 365 * 86_400 * SECOND
+"""A limit for backups that have no estimate of the time yet. Near 2^64, deadlines could not be stored."""
+
 
 # The primary.
 
@@ -88,7 +94,7 @@ def on_pre_prepare(replica: Replica, sender: NodeId, message: PrePrepare) -> Non
     elif not is_acceptable(replica, entry):
         replica.discard(sender, "not what a primary would propose")
     else:
-        replica.clock.saw(entry.stamp, replica.now)
+        replica.clock.saw(max(entry.stamp, replica.last_stamp), replica.now)
         save_entry(replica, slot, digest, entry)
         accept(replica, index, slot, Accepted(message.view, index, digest, message.signature))
 
@@ -120,7 +126,7 @@ def is_acceptable(replica: Replica, entry: Entry) -> bool:
 
     Entries that a new view repeats are checked in `view_change`.
     """
-    if entry.epoch != replica.view or not replica.clock.allows(entry.stamp, replica.now):
+    if entry.epoch != replica.view or not has_right_time(replica, entry):
         return False
     match entry.kind:
         case EntryKind.REQUESTS:
@@ -129,6 +135,14 @@ def is_acceptable(replica: Replica, entry: Entry) -> bool:
             return entry.members is not None and membership.is_acceptable(entry.members, replica.configuration.members)
         case EntryKind.NOOP:
             return not entry.batches and entry.members is None
+
+
+def has_right_time(replica: Replica, entry: Entry) -> bool:
+    """True if the time with which this entry would be executed fits this replica's clock."""
+    if entry.stamp <= replica.last_stamp and entry.kind is EntryKind.NOOP:
+        return True  # A primary without a state fills the log, and does not know the time.
+    executed_at = max(entry.stamp, replica.last_stamp)
+    return executed_at <= replica.last_stamp + MAX_TIME_STEP and replica.clock.allows(executed_at, replica.now)
 
 
 # All replicas.

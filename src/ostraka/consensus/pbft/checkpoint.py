@@ -108,6 +108,8 @@ def add_vote(replica: Replica, sender: NodeId, vote: Checkpoint) -> None:
     mine = sorted([index for index, votes in replica.states.votes.items() if sender in votes])
     if len(mine) >= MAX_UNSTABLE_CHECKPOINTS:
         del replica.states.votes[mine[0]][sender]
+        if not replica.states.votes[mine[0]]:
+            del replica.states.votes[mine[0]]
     votes = replica.states.votes.setdefault(vote.index, {})
     votes.setdefault(sender, vote)
     same = tuple(sorted([(node, each.signature) for node, each in votes.items() if each.digest == vote.digest]))
@@ -134,7 +136,7 @@ def check_own_state(replica: Replica) -> None:
     if digest_of(meta) != replica.stable.digest:
         raise Corruption(
             f"after entry {meta.index} the state of this member is not the one that a quorum has: its disk or memory "
-            "is faulty; add and promote a new member, and then remove this one"
+            "is faulty; swap it for a new member with `ostraka member replace`"
         )
     if meta.members != replica.configuration.members and meta.index > replica.configuration.since:
         reconfiguration.enter_configuration(replica, (Certified(meta, replica.stable),))

@@ -13,6 +13,7 @@ from ostraka.consensus.pbft import (
     agreement,
     checkpoint,
     execution,
+    log_recovery,
     messages,
     proposals,
     reconfiguration,
@@ -44,12 +45,15 @@ class PbftEngine(Replica):
         for event in happened:
             ON_EVENT[type(event)](self, event)
         if not isinstance(self.role, Stopped):
+            log_recovery.proceed(self)
             view_change.check_timeouts(self)
             reconfiguration.expire(self)
             requests.submit(self)
             if isinstance(self.role, Primary):
                 proposals.propose_due(self, self.role)
             execution.execute(self)
+            log_recovery.request_entry(self)
+            view_change.measure_delays(self)
             retransmission.send_report(self)
             checkpoint.proceed(self)
         effects = self.effects[:]
@@ -89,6 +93,7 @@ class PbftEngine(Replica):
             members=self.configuration.members,
             everyone=tuple(sorted({*self.peers, *self.configuration.members.everyone()})),
             configured=self.configuration.since,
+            recovering_log=self.lost_votes is not None,
         )
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ostraka.consensus.pbft.messages import View
-from ostraka.consensus.quorum import Quorum, byzantine, weak
+from ostraka.consensus.quorum import Quorum, byzantine, faulty, weak
 from ostraka.model.effects import Why
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Members, SnapshotMeta
@@ -79,14 +79,17 @@ def with_keys(members: Members, known: Members) -> Members:
 def objection(members: Members, now: Members) -> Why | None:
     """The reason why these members can't replace the present ones; None if they can.
 
-    A new voter must be a learner in the present configuration.
+    A new voter must be a learner in the present configuration, unless it is the only one, and takes the place of
+    another. Then the rest is a quorum without it.
     """
     everyone = (*members.voters, *members.learners)
     if not members.voters or members.outgoing or len(set(everyone)) != len(everyone) or min(everyone) <= 0:
         return Why.NO_CONFIGURATION
     if [node for node, _ in members.keys] != sorted(everyone) or with_keys(members, now) != members:
         return Why.NO_KEY
-    if not {*members.voters} <= {*now.voters, *now.learners}:
+    is_swap = len({*members.voters} - {*now.voters}) == len({*now.voters} - {*members.voters}) == 1
+    is_swap = is_swap and faulty(len(now.voters)) > 0
+    if not is_swap and not {*members.voters} <= {*now.voters, *now.learners}:
         return Why.BEHIND
     return None
 

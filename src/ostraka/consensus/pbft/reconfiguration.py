@@ -19,6 +19,7 @@ from ostraka.consensus.pbft.membership import objection, same, with_keys
 from ostraka.consensus.pbft.messages import Certified, ChangeRequest, Signatures
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Primary, Stopped
+from ostraka.consensus.pbft.slow_primary import Delays
 from ostraka.consensus.pbft.state import (
     OwnChange,
 )
@@ -101,7 +102,7 @@ def agreed_change(replica: Replica) -> tuple[Members, Signatures] | None:
                 if each.members == members
             ]
         )
-        joining = {*members.voters} - {*replica.configuration.members.voters}
+        joining = {*members.voters} & {*replica.configuration.members.learners}
         enough = replica.configuration.weak({node for node, _ in seals})
         if (
             enough
@@ -110,6 +111,20 @@ def agreed_change(replica: Replica) -> tuple[Members, Signatures] | None:
         ):
             return members, seals
     return None
+
+
+def is_overdue(replica: Replica) -> bool:
+    """True if the primary withholds an agreed change, such as its own removal.
+
+    Only the members that were asked suspect it, and only while their operators wait. Otherwise a faulty learner that
+    claims to lag to each primary could depose one after the other for ever.
+    """
+    requested = replica.own_change
+    if requested is None or agreed_change(replica) is None or replica.awaited_checkpoint:
+        return False
+    if requested.agreed is None or requested.agreed[0] != replica.view:
+        requested.agreed = (replica.view, replica.now)
+    return replica.now >= requested.agreed[1] + replica.view_timeout
 
 
 def has_caught_up(replica: Replica, nodes: Iterable[NodeId]) -> bool:
@@ -153,6 +168,7 @@ def enter_configuration(replica: Replica, states: tuple[Certified, ...]) -> None
     replica.expected_requests.timed, replica.awaited_checkpoint = None, 0
     replica.know_peers(before.members)
     replica.clock.begin_view()
+    replica.delays = Delays()
     leads = replica.configuration.primary(replica.view) == replica.id
     replica.become(Primary(max(since, replica.executed) + 1, replica.now, replica.last_stamp) if leads else Backup())
     replica.save_state()

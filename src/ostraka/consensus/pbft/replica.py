@@ -18,6 +18,7 @@ from ostraka.consensus.pbft.log import Log
 from ostraka.consensus.pbft.membership import Configuration
 from ostraka.consensus.pbft.messages import Certified, Commit, HardState, NewView, Stable, View, ViewChange
 from ostraka.consensus.pbft.roles import Backup, Changing, Clock, Primary, Role
+from ostraka.consensus.pbft.slow_primary import Delays
 from ostraka.consensus.pbft.state import (
     ExecutedBatches,
     ExpectedRequests,
@@ -76,6 +77,9 @@ class Replica:
         self.changes: dict[NodeId, ViewChange] = {}  # The latest view-change of each voter.
         self.clock = Clock(2 * settings.election_timeout, settings.clock_drift)
         self.own_commits: deque[tuple[SaveToken, Commit]] = deque()  # This replica's commits that are not durable yet.
+        self.delays = Delays()
+        # During log recovery: the number of the configuration, and the last index, in which votes may be lost.
+        self.lost_votes: tuple[int, Index] | None = None
         self.unverified = Unverified()
 
         # Execution.
@@ -135,8 +139,8 @@ class Replica:
 
     @property
     def votes(self) -> bool:
-        """True if the replica is a voter."""
-        return self.id in self.configuration.members.voters
+        """True if the replica is a voter, and knows its earlier votes."""
+        return self.lost_votes is None and self.id in self.configuration.members.voters
 
     @property
     def is_member(self) -> bool:

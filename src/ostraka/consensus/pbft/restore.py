@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ostraka.consensus.pbft import checkpoint, view_change
+from ostraka.consensus.pbft import checkpoint, log_recovery, view_change
 from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
 from ostraka.consensus.pbft.engine import PbftEngine
 from ostraka.consensus.pbft.log import Log, Slot
@@ -56,7 +56,6 @@ def restore(
     recovering_log: bool = False,
 ) -> PbftEngine:
     """Restore a replica. Raises `Corruption` if the records don't fit the state."""
-    assert not recovering_log, "only an engine that can is asked to"
     state = next((record for record in reversed(records) if isinstance(record, HardState)), None)
     first_life = state is None
     if state is None:
@@ -68,6 +67,8 @@ def restore(
     log, own = replay(records, min(applied.index, state.stable.index))
     replica = PbftEngine(own_id, settings, sign, applied, state, log, now)
     replica.states.own = own
+    if recovering_log:
+        log_recovery.begin(replica)
     replica.save_state()
     if first_life and replica.leader == own_id:
         replica.role = Primary(replica.executed + 1, now, replica.last_stamp)

@@ -71,8 +71,8 @@ class Clock:
 
     slack: Duration  # Tolerance for message delays.
     drift: int  # Maximum clock drift, in ppm.
-    most: tuple[ClusterTime, Instant] | None = None  # The greatest offset, and the time when it was seen.
-    least: tuple[ClusterTime, Instant] | None = None  # The first offset in this view, and the time when it was seen.
+    most: tuple[ClusterTime, Instant] | None = None  # The estimated offset, and the time of the estimate.
+    least: tuple[ClusterTime, Instant] | None = None  # The same, only from the proposals of this view.
 
     def begin_view(self) -> None:
         """Forget the lower limit of time stamps, because cluster time did not advance between the views."""
@@ -84,10 +84,21 @@ class Clock:
             self.least = (self.least[0] - lasting, self.least[1])
 
     def saw(self, stamp: ClusterTime, now: Instant) -> None:
-        """Update the estimate after an accepted proposal. The message with the shortest delay is the most exact."""
-        if self.most is None or stamp - now > self.most[0]:
-            self.most = (stamp - now, now)
-        self.least = self.least or (stamp - now, now)
+        """Update the estimate after an accepted proposal."""
+        self.most, self.least = self._follow(self.most, stamp - now, now), self._follow(self.least, stamp - now, now)
+
+    def _follow(
+        self, known: tuple[ClusterTime, Instant] | None, offset: ClusterTime, now: Instant
+    ) -> tuple[ClusterTime, Instant]:
+        """Move an estimate toward an offset, but no faster than clocks drift.
+
+        If it took each offset, a primary could use the slack again with every proposal. If it kept its old time, a
+        primary could save up the drift of a whole day for one jump.
+        """
+        if known is None:
+            return offset, now
+        step = self._margin(known[1], now) - self.slack
+        return max(known[0] - step, min(offset, known[0] + step)), now
 
     def reached(self, stamp: ClusterTime, now: Instant) -> None:
         """Reset the estimate if an executed entry is far ahead of it: an earlier primary's cluster time was too low."""

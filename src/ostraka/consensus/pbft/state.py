@@ -119,6 +119,7 @@ class OwnChange:
     token: Token
     members: Members
     expires: Instant
+    agreed: tuple[View, Instant] | None = None  # Since then, the primary of this view could have proposed it.
 
 
 @dataclass(slots=True)

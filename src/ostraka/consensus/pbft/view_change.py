@@ -16,11 +16,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from ostraka.consensus.pbft import agreement, checkpoint, requests
+from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration, requests
 from ostraka.consensus.pbft.certificates import Kind, change_of, digest_of, no_op, opening_of, statement
 from ostraka.consensus.pbft.messages import Accepted, Digest, NewView, Prepared, Stable, View, ViewChange
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Changing, Primary
+from ostraka.consensus.quorum import faulty
 from ostraka.model.events import StoodStill
 from ostraka.model.ids import Index, Instant, NodeId
 
@@ -60,6 +61,7 @@ def check_timeouts(replica: Replica) -> None:
     elif isinstance(replica.role, Backup):
         time_oldest_request(replica)
         suspects = replica.now >= min(deadlines(replica))
+        suspects = suspects or replica.delays.is_slow or replica.delays.withholds or reconfiguration.is_overdue(replica)
         if suspects and not replica.suspects:
             replica.reports.due = replica.now  # Tell all members at once.
         replica.suspects = suspects
@@ -70,6 +72,23 @@ def check_timeouts(replica: Replica) -> None:
             if expected.timed is not None and replica.now >= order_deadline(replica):
                 double_view_timeout(replica)
             request_view(replica, replica.view + 1)
+
+
+def measure_delays(replica: Replica) -> None:
+    """Measure the primary with each heartbeat. If it is slow, show this node's batches to the other backups, too."""
+    if not isinstance(replica.role, Backup) or not replica.votes:
+        return
+    own, delays = replica.own_requests, replica.delays
+    if replica.now >= replica.reports.due and replica.leading():
+        forwards = [*[each.forward for each in own.open.values()], *replica.expected_requests.forwards.values()]
+        batches = [each.batch for each in forwards if not replica.executed_batches.is_settled(each.batch)]
+        waiting = [((each.origin, each.life, each.number), requests.intervals(each)) for each in batches]
+        delays.measure(waiting, replica.view_timeout // replica.settings.heartbeat)
+    if delays.is_slow and delays.shared != own.numbers:
+        for number, each in own.open.items():
+            if number > delays.shared:
+                requests.send_to_all(replica, each.forward)
+        delays.shared = own.numbers
 
 
 def order_deadline(replica: Replica) -> Instant:
@@ -193,7 +212,7 @@ def open_view_if_ready(replica: Replica) -> None:
     The primary has the same timeout, because replicas in later views never return to request this view.
     """
     role = replica.role
-    if not isinstance(role, Changing):
+    if not isinstance(role, Changing) or replica.lost_votes is not None:
         return
     asking = [(node, change) for node, change in sorted(replica.changes.items()) if change.view == replica.view]
     if replica.configuration.primary(replica.view) == replica.id and replica.configuration.quorum(
@@ -226,6 +245,9 @@ def on_new_view(replica: Replica, sender: NodeId, opening: NewView) -> None:
     if opening.view < replica.view or (opening.view == replica.view and not isinstance(replica.role, Changing)):
         replica.discard(sender, "a new-view for the present or an earlier view")
         return
+    if replica.configuration.primary(opening.view) == replica.id:
+        replica.discard(sender, "a new-view of this replica, which has lost its proposals since")
+        return
     stable, digests = reproposals([change for _, change in opening.changes])
     if digests != tuple([digest for digest, _ in opening.proposals]):
         replica.discard(sender, "a new-view that doesn't follow from its view-changes")
@@ -248,6 +270,7 @@ def enter(replica: Replica, opening: NewView, stable: Stable) -> None:
     replica.save_state()
     replica.last_contact, replica.suspects = replica.now, False
     replica.clock.begin_view()
+    replica.delays.begin_view(faulty(len(replica.configuration.members.voters)))
     replica.expected_requests.timed = None
     for index, (digest, signature) in enumerate(opening.proposals, first):
         if index > replica.low:

@@ -13,6 +13,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.probation import Probation
+from ostraka.transport.urls import is_valid
 
 
 class Directory:
@@ -60,4 +61,5 @@ class CatalogDirectory(Directory):
         self.removed = frozenset([each.id for each in nodes if each.state is NodeState.REMOVED])
         self.zones = {each.id: each.zone for each in nodes if each.zone}
         recorded = (*members.addresses, *self.data_nodes.items())
-        self._addresses = {**self._initial, **{node: each.peer_urls[0] for node, each in recorded if each.peer_urls}}
+        urls = [*self._initial.items(), *[(node, each.peer_urls[0]) for node, each in recorded if each.peer_urls]]
+        self._addresses = {node: url for node, url in urls if not self._group.byzantine or is_valid(url)}

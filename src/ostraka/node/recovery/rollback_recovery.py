@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.consensus.quorum import weak
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.group import Group
@@ -24,6 +25,7 @@ class RollbackRecovery:
         self._host: Final = host
         self._log: Final = log
         self._groups: Final = groups
+        self._accusers: Final[set[NodeId]] = set()
 
     def tolerates(self, sender: NodeId) -> bool:
         """Tell a member that its log was longer. Returns True if its message is used anyway, as members may lie."""
@@ -44,8 +46,11 @@ class RollbackRecovery:
         copy, own = self._log.hard_states, self._log.own
         if not own.lacks(report) or copy.generation != own.generation:
             return
-        if own.was_told and self._members_may_lie():
-            return  # One report is enough, and a liar could send many.
+        self._accusers.add(witness)
+        if self._members_may_lie():
+            voters = self._groups[DEFAULT_GROUP].status().members.voters
+            if own.was_told or not weak(voters)(self._accusers):
+                return  # Once is enough, and a liar could send many reports.
         own.was_told = True
         damage = f"{OLDER_COPY}: member {witness:x} has seen later records of this member's log"
         if copy.damage:
@@ -58,6 +63,8 @@ class RollbackRecovery:
 
     def recover_log(self, group: Group, damage: str) -> None:
         """Let a running group recover its log, unless its engine can't, or the others could elect no leader."""
-        if group.can_recover_log and has_quorum_without(group.status().members, self._log.wal.identity.member):
+        # PBFT's recovery starts from the last hard state, which an older copy lacks. It counts as a faulty member.
+        can_recover = group.can_recover_log and not group.byzantine
+        if can_recover and has_quorum_without(group.status().members, self._log.wal.identity.member):
             group.recover_log(damage)
         self._log.keep_hard_state(group, group.log_damage)

@@ -53,6 +53,7 @@ from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.early_compaction import EarlyCompaction
+from ostraka.server.tasks.faulty_members import FaultyMembers
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
@@ -282,6 +283,8 @@ class ServerNode:
         DeletionSweeper(self.host, self.group).start()
         compaction = AutoCompaction(member, config.retention, config.inherits_retention)
         compaction.start()
+        if self.group.byzantine:
+            FaultyMembers(self.host, self.group).start()
         self.corruption_check.start()
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
         disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)

@@ -30,7 +30,7 @@ from ostraka.storage.log import hard_state
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
-from ostraka.transport.urls import endpoint
+from ostraka.transport.urls import endpoint, is_valid
 
 if TYPE_CHECKING:
     from ostraka.transport.keys import NodeKey
@@ -216,8 +216,10 @@ def load_or_create_identity(
         assert joined is not None, "a new member first asks the others for the list of members"
         own_id = find_member(config, joined)
         identity = Identity(joined.cluster, own_id, disk_id)
-        peers = {each.member: each.peer_urls for each in joined.members}
         first = dict(joined.first)
+        peers = {
+            each.member: each.peer_urls for each in joined.members if not first or all(map(is_valid, each.peer_urls))
+        }
         known = {**first, own_id: keys[config.member_id]} if first else {}
         birth = Birth(config.token, tuple(sorted(first)), peers, config.name, config.protocol, known)
     write_birth(disk, birth)
@@ -234,7 +236,7 @@ def find_member(config: ServerConfig, joined: JoinInfo) -> NodeId:
             raise WrongIdentity(
                 f"member {each.member:x} at {','.join(each.peer_urls)} has been started before, as {each.name}, and "
                 f"{config.data_dir} holds no data: give it back its own data directory, or, if that is lost, remove "
-                "that member and add it anew"
+                "that member and add it anew (with PBFT: `ostraka member replace`)"
             )
         return each.member
     listed = "; ".join(f"{each.member:x} at {','.join(each.peer_urls)}" for each in joined.members)

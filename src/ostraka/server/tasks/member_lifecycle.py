@@ -168,7 +168,8 @@ def disk_conflict(host: Host, group: Group, node: NodeId, disk: int) -> str:
     return (
         f"member {node:x} comes with disk {disk:x}, and disk {known.disk:x} is registered for it, with its votes "
         "and its log: give it back its own data directory, or, if that is lost, remove the member and add it "
-        "anew; or, if it comes from a new restore, stop all members of the earlier restore, and restore them, too"
+        "anew (with PBFT: `ostraka member replace`); or, if it comes from a new restore, stop all members of the "
+        "earlier restore, and restore them, too"
     )
 
 

@@ -1,0 +1,63 @@
+"""Detection of a primary that delays requests, but never for a whole timeout.
+
+Follows:  Clement, Wong, Alvisi, Dahlin and Marchetti, "Making Byzantine Fault Tolerant Systems Tolerate Byzantine
+          Faults" (Aardvark, NSDI '09): a primary must keep up with its predecessors, and the demand rises until it
+          fails.
+Words:    the delay is the age of the oldest batch that a backup waits for, in heartbeats. Heartbeats are counted, so a
+          stall of the backup itself adds only one.
+Departs:  Aardvark compares throughputs, which fall whenever clients pause. Here delays are compared. The demand stops
+          rising at half a heartbeat, so a fast cluster keeps its primary.
+Evidence: tests/consensus/pbft/test_slow_primary.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from ostraka.consensus.pbft.roles import BatchId
+
+PERIOD: Final = 50
+"""Number of heartbeats with waiting batches whose median delay is judged. So one pause deposes no primary."""
+TOLERATED_DELAY: Final = 0.5
+"""A delay that is always good enough."""
+TIGHTENING: Final = 0.98
+"""The factor by which the allowed delay shrinks in each period."""
+
+
+class Delays:
+    """A backup's measurement of its primary."""
+
+    def __init__(self) -> None:
+        self.is_slow = False
+        self.withholds = False  # True while one batch waits far too long, behind others that keep the timer busy.
+        self.shared = 0  # The last own batch that was sent to all members, so that they measure it, too.
+        self._allowed = TOLERATED_DELAY
+        self._ages: dict[BatchId, int] = {}
+        self._samples: list[float] = []
+        self._last = 0.0  # The median delay of the last period.
+        self._earlier: list[float] = []  # The same at the end of each of the last views.
+
+    def begin_view(self, faulty: int) -> None:
+        """Allow twice the delay of the best of the last f + 1 primaries. One of them was correct."""
+        self._earlier = [*self._earlier, self._last][-faulty - 1 :]
+        self._allowed = 2 * min(self._earlier) if len(self._earlier) > faulty else 0.0
+        self.is_slow, self.withholds, self._ages, self._samples = False, False, {}, []
+
+    def measure(self, waiting: Iterable[tuple[BatchId, int]], timeout: int) -> None:
+        """Count a heartbeat. Each batch comes with the factor by which its size may lengthen its delay.
+
+        `timeout`: the view timeout in heartbeats.
+        """
+        factors = dict(waiting)
+        self._ages = {key: self._ages.get(key, -1) + 1 for key in factors}
+        delay = max([age / factors[key] for key, age in self._ages.items()], default=0.0)
+        self.withholds = delay > 2 * timeout + self._allowed
+        if factors:
+            self._samples.append(delay)
+        if self.withholds:
+            self._last = delay
+        if len(self._samples) == PERIOD:
+            self._last, self._samples = sorted(self._samples)[PERIOD // 2], []
+            self.is_slow = self._last > max(self._allowed, TOLERATED_DELAY)
+            self._allowed *= TIGHTENING

@@ -1,0 +1,61 @@
+"""Tells the operator of a PBFT cluster about members that are proven to be faulty, or that hold the version back."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from ostraka.database.commands import VERSION_13, ListMembers, ReadStatus
+from ostraka.model.ids import SECOND, Duration, NodeId
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
+from ostraka.storage.evidence import read_proofs
+
+UPGRADE_TIME: Final[Duration] = 600 * SECOND
+"""The time after its start for which a member takes an older command version for an upgrade in progress."""
+
+
+class FaultyMembers:
+    """Reports each such member, also after a restart, until it has left the cluster."""
+
+    def __init__(self, host: Host, group: Group) -> None:
+        self._host: Final = host
+        self._group: Final = group
+        self._started_at: Final = host.clock.now()
+        try:
+            group.signer.convicted.update([each.culprit for each in read_proofs(host.disk)])
+        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+            host.say(f"the stored proofs against other members can't be read, and are ignored: {error}")
+        self._announced: Final = set(group.signer.convicted)
+
+    def start(self) -> None:
+        """Check now, and then each second."""
+        host, present = self._host, self._group.meta.members.everyone()
+        host.clock.call_at(host.clock.now() + SECOND, partial(host.attempt, self.start))
+        for culprit in sorted(self._group.signer.convicted):
+            what = f"{self._name(culprit)} has broken the protocol, by signing contradictory messages"
+            advice = "check the proof with `ostraka evidence`, and swap that member with `ostraka member replace`"
+            host.report(f"faulty {culprit}", Problem(what, advice) if culprit in present else None)
+            if culprit not in self._announced:
+                self._announced.add(culprit)
+                host.timeline.record("member", what, warning=True)
+        if host.clock.now() >= self._started_at + UPGRADE_TIME:
+            host.report("version of PBFT", self._version_problem())
+
+    def _name(self, member: NodeId) -> str:
+        """The id comes first, since a faulty member can take the name of another."""
+        return f"member {member:x} ({self._host.timeline.name(member)})"
+
+    def _version_problem(self) -> Problem | None:
+        group = self._group
+        if group.query(ReadStatus()).cluster_version >= VERSION_13:
+            return None
+        versions = dict(group.query(ListMembers()).versions)
+        older = ", ".join(
+            [self._name(each) for each in group.meta.members.voters if versions.get(each, 1) < VERSION_13]
+        )
+        what = f"leases and handshakes trust single members until command version {VERSION_13} is announced by {older}"
+        return Problem(what, "finish the upgrade (docs/upgrades.md)") if older else None
